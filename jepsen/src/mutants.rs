@@ -323,7 +323,7 @@ pub(crate) const CAUGHT_BY_SIMULATION: &[&str] = &[
     "watch-keeps-its-shards",
 ];
 
-/// Faults of release 0.4, which the simulation of the tools must find unaided.
+/// Faults of releases 0.4 and 0.5, which the simulation of the tools must find unaided.
 pub(crate) const CAUGHT_BY_TOOL_DRILLS: &[&str] = &[
     // One to a line, for `tests/simulation/run`.
     "large-key-not-staged",

@@ -82,6 +82,11 @@ test("each page shows a healthy cluster", async (t) => {
   await cluster.send("POST", "/v1/backup/stored", { taken_at_ms: Date.now() - 7_200_000 });
   await tab.sees("Backups", "The last backup is 2 h old");
   await tab.sees("Streams", "A stream is running");
+  const job = { kind: "stream", place: "/<i>backups", keep_ms: 604_800_000, taken_at_ms: Date.now() - 7_200_000 };
+  const [{ id }] = (await cluster.json("POST", "/v1/jobs", job)).jobs;
+  await tab.sees("Jobs", /stream \d+.*\/<i>backups.*overdue.*job retire/);
+  await cluster.send("DELETE", `/v1/jobs/${id}`);
+  await tab.sees("Jobs", "once they have run");
   await tab.visit("clients/slow");
   await tab.sees("Slow log", "SET slow<i> 1");
   await tab.visit("clients/sessions");

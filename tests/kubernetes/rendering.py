@@ -237,6 +237,7 @@ class Checks:
         assert it["args"] == ["stream", "--to=/files/cache", "--keep=7d", "--every=3s"]
         assert_refused("on none of stream.extraVolumeMounts", stream=directory | {"to": "/files2"})
         assert_refused("names a standby", stream={"to": "http://standby:7301", "publicKey": "age1abc"})
+        assert_refused("needs the https:// URLs", stream={"to": "http://standby:7301", "standbyCaSecret": "ca"})
         assert_refused("needs the URLs of a standby", stream={"to": "s3://a/b", "standbyTokenSecret": "token"})
 
 

@@ -34,7 +34,7 @@ Copies the cluster, and then every few seconds what has changed, until it is sto
 mark: one instant of all shards, without half of any transaction.
 
 Examples:
-  steadfast stream --to /backups/cache --keep 7d         for `steadfast restore /backups/cache --at TIME`
+  steadfast stream --to /backups/stream --keep 7d        for `steadfast restore /backups/stream --at TIME`
   steadfast stream --to s3://backups/cache --key backup.key
   steadfast stream --to http://standby1:7301,http://standby2:7301      for `steadfast cluster promote`
   steadfast stream --to http://standby1:7301 --cut-over                a planned switch, which loses nothing

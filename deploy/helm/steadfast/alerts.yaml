@@ -124,6 +124,13 @@ groups:
         annotations:
           summary: "A standby, or a cluster that follows a Redis, is over a minute behind. Check that its stream or replicator runs."
           runbook: docs/operate/runbooks.md#followerbehind
+      - alert: JobOverdue
+        expr: min by (job, id, kind) (steadfast_job_overdue) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A scheduled backup, a stream or a standby has stopped. Run steadfast job list."
+          runbook: docs/operate/runbooks.md#joboverdue
       - alert: BackupTooOld
         expr: time() - max by (job) (steadfast_last_backup_timestamp_seconds) > 3 * 3600
         labels: { severity: warning }

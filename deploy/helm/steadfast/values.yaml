@@ -146,6 +146,7 @@ backup:
   # For the job's pod, such as for the CA of the store.
   extraVolumes: []
   extraVolumeMounts: []
+  podAnnotations: {}
   # If empty, the pod requests 100m of CPU and 128Mi of memory.
   resources: {}
 
@@ -159,10 +160,13 @@ stream:
   keep: 30d
   # A secret with the standby's cluster token under the key `token`. If empty, the stream uses this cluster's.
   standbyTokenSecret: ""
+  # A secret with the standby's CA under the key `ca.crt`. If empty, the stream trusts this cluster's.
+  standbyCaSecret: ""
   # The rest is as under `backup`.
   credentialsSecret: ""
   serviceAccountName: ""
   publicKey: ""
   extraVolumes: []
   extraVolumeMounts: []
+  podAnnotations: {}
   resources: {}

@@ -88,7 +88,8 @@ impl Handover {
                     self.catch_up(seen, quiet).await?;
                 }
                 let closed_at = Instant::now();
-                let (held, marker) = self.close_source().await.map_err(|error| interrupted(&error))?;
+                let earlier = is_closed.then_some(marker);
+                let (held, marker) = self.close_source(earlier).await.map_err(|error| interrupted(&error))?;
                 self.open_standby(&held, marker).await?;
                 let paused = closed_at.elapsed();
                 self.finish(&held).await.map(|()| Some(paused).filter(|_| !is_closed))
@@ -164,10 +165,14 @@ impl Handover {
         }
     }
 
-    /// Returns the source's checkpoint and its marker.
-    async fn close_source(&self) -> Result<(Checkpoint, Bytes), LoadError> {
-        let marker = Bytes::from(format!("{MARKER_PREFIX}{} {:016x}", self.pair.standby_id, random_number()));
-        self.source.overwrite(BatchSender::Unfenced, PROMOTION_CHECKPOINT, marker.clone()).await?;
+    /// Returns the source's checkpoint and its marker, which is the `earlier` one if that has closed it already.
+    async fn close_source(&self, earlier: Option<Bytes>) -> Result<(Checkpoint, Bytes), LoadError> {
+        let is_closed = earlier.is_some();
+        let marker = earlier
+            .unwrap_or_else(|| format!("{MARKER_PREFIX}{} {:016x}", self.pair.standby_id, random_number()).into());
+        if !is_closed {
+            self.source.overwrite(BatchSender::Unfenced, PROMOTION_CHECKPOINT, marker.clone()).await?;
+        }
         self.source.ask(&FollowRequest::HandOver(marker.clone())).await?;
         let first = Checkpoint { is_ending: true, ..Checkpoint::of_standby(&self.pair.standby_id, Some(wall_ms())) };
         Ok((Replayer::take(self.source.clone(), None, first, Vec::new()).await?.checkpoint, marker))

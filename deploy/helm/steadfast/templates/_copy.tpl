@@ -7,8 +7,8 @@
 {{- with get $root.Values $command -}}
 metadata:
   labels: {{ include "steadfast.taskLabels" (list $root $command) }}
-{{- with .publicKey }}
-  annotations: { public-key: {{ . }} }
+{{- with merge (empty .publicKey | ternary dict (dict "public-key" .publicKey)) (.podAnnotations | default dict) }}
+  annotations: {{ toJson . }}
 {{- end }}
 spec:
   {{- include "steadfast.pod" $root | nindent 2 }}
@@ -25,6 +25,10 @@ spec:
     {{- with .standbyTokenSecret }}
     - name: standby
       secret: { secretName: {{ . | quote }}, defaultMode: 288 }
+    {{- end }}
+    {{- with .standbyCaSecret }}
+    - name: standby-ca
+      secret: { secretName: {{ . | quote }}, items: [{ key: ca.crt, path: ca.crt }] }
     {{- end }}
   restartPolicy: {{ eq $command "stream" | ternary "Always" "Never" }}
   {{- with .serviceAccountName | default (include "steadfast.serviceAccount" $root) }}
@@ -43,6 +47,9 @@ spec:
         {{- if .standbyTokenSecret }}
         - { name: standby, mountPath: /etc/steadfast-standby, readOnly: true }
         {{- end }}
+        {{- if .standbyCaSecret }}
+        - { name: standby-ca, mountPath: /etc/steadfast-standby-ca, readOnly: true }
+        {{- end }}
       args:
         - {{ $command }}
         - {{ print "--to=" .to | quote }}
@@ -54,6 +61,9 @@ spec:
         {{- end }}
         {{- if .standbyTokenSecret }}
         - --standby-token-file=/etc/steadfast-standby/token
+        {{- end }}
+        {{- if .standbyCaSecret }}
+        - --standby-ca=/etc/steadfast-standby-ca/ca.crt
         {{- end }}
         {{- if .publicKey }}
         - --key=/etc/steadfast-key/public

@@ -6,6 +6,8 @@
 {{- fail "stream.publicKey encrypts files, but stream.to names a standby" }}
 {{- else if and (not $isStandby) .standbyTokenSecret }}
 {{- fail "stream.standbyTokenSecret needs the URLs of a standby in stream.to" }}
+{{- else if and (not (hasPrefix "https" .to)) .standbyCaSecret }}
+{{- fail "stream.standbyCaSecret needs the https:// URLs of a standby in stream.to" }}
 {{- end }}
 {{- $lacksVolume := hasPrefix "/" .to }}
 {{- range .extraVolumeMounts }}

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 use steadfast_cli::command::acl_lines::AclUser;
-use steadfast_cli::command::redis_source::{RedisUrl, SourceReply};
+use steadfast_cli::command::redis_source::{RedisUrl, SourceReply, encode_command};
 use steadfast_cli::output::move_check::MoveFinding;
 use steadfast_client::api::cluster::POLICIES;
 use steadfast_client::api::moves::{CheckMoveRequest, LoginVerdict, MoveTarget, RedisLogin};
@@ -79,8 +79,13 @@ impl SourceFacts {
         let url = masters[0].url.clone();
         let mut connection = connect(&url)?;
         let (mut missing_rights, mut renamed_commands) = (BTreeSet::new(), BTreeSet::new());
+        let mut probes = Vec::new();
+        for (_, words) in PROBES {
+            encode_command(&mut probes, &Vec::from_iter(words.iter().map(|word| word.as_bytes())));
+        }
+        connection.send(&probes)?;
         for (right, words) in PROBES {
-            match connection.ask(&Vec::from_iter(words.iter().map(|word| word.as_bytes())))? {
+            match connection.read_reply()? {
                 SourceReply::Error(said) if said.starts_with("NOPERM") => missing_rights.extend(right.split(' ')),
                 SourceReply::Error(said) if said.starts_with("ERR unknown command") => {
                     renamed_commands.extend([words[0]])

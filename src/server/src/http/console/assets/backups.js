@@ -1,12 +1,13 @@
-// How much a loss of the cluster would cost: its last backup, its change streams, and the store that it follows.
+// How much a loss of the cluster would cost: its last backup, its change streams, its jobs, and the store that it follows.
 
+import { get } from "./api.js";
 import { h } from "./dom.js";
 import { showText } from "./escapes.js";
 import { Feed } from "./feed.js";
-import { duration, moment } from "./format.js";
+import { NONE, duration, moment } from "./format.js";
 import { askEachNode, missingNote } from "./nodes.js";
 import { adminsOnly, panel } from "./panel.js";
-import { commandLine, empty, icon } from "./widgets.js";
+import { badge, commandLine, empty, icon, table } from "./widgets.js";
 
 /** As in the alert BackupTooOld. */
 const BACKUP_AGE_MS_MAX = 3 * 3_600_000;
@@ -40,7 +41,31 @@ function streams({ answers }) {
     ageMs < Infinity
       ? headline("warn", "A stream has stopped", last)
       : headline("info", "No stream is running", "With one, you can restore any point in time:"),
-    commandLine("steadfast stream --to /backups/cache --keep 7d"),
+    commandLine("steadfast stream --to /backups/stream --keep 7d"),
+  ];
+}
+
+function jobState(job) {
+  if (job.overdue) return badge("warn", "overdue");
+  if (job.interval_ms) return badge("good", `every ${duration(job.interval_ms)}`);
+  return job.kind === "backup" ? badge("info", "no schedule yet") : badge("good", "running");
+}
+
+const JOB_COLUMNS = [
+  ["Job", (job) => h("b", `${job.kind} ${job.id}`)],
+  ["Place", (job) => showText(job.place), "wide"],
+  ["State", jobState],
+  ["Protects until", (job) => moment(job.protects_until_ms)],
+  ["Behind", (job) => duration(job.lag_ms), "number"],
+  ["Keeps", (job) => (job.keep_ms === null ? NONE : duration(job.keep_ms)), "number"],
+];
+
+function jobTable({ jobs }) {
+  const overdue = jobs.find((job) => job.overdue);
+  return [
+    table(JOB_COLUMNS, jobs, "Backups, streams and standbys appear here once they have run."),
+    overdue && h("p.muted", "Start an overdue job again, or retire it if it is no longer wanted:"),
+    overdue && commandLine(`steadfast job retire ${overdue.id}`),
   ];
 }
 
@@ -58,7 +83,12 @@ function source({ answers }) {
 export function backupsPage({ signal, status, me }) {
   if (!me.admin) return adminsOnly("Backups", me);
   const feed = new Feed(signal, () => askEachNode(status, "/v1/diagnostics"));
-  const panels = [panel("Backups", feed, backups), panel("Streams", feed, streams), panel("Source", feed, source)];
+  const panels = [
+    panel("Jobs", new Feed(signal, () => get("/v1/jobs")), jobTable),
+    panel("Backups", feed, backups),
+    panel("Streams", feed, streams),
+    panel("Source", feed, source),
+  ];
   return {
     element: h(
       "div.stack.protection",
