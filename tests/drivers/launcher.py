@@ -11,12 +11,13 @@ import secrets
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from http.client import HTTPConnection
+from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 from typing import Any, Self
 
@@ -136,9 +137,9 @@ class Cluster:
         self.servers: dict[int, Server] = {}
         folder.mkdir(exist_ok=True)
 
-    def require_token(self) -> str:
-        """Creates the cluster's token, and returns it. Call it before the nodes start."""
-        token = secrets.token_hex(32)
+    def require_token(self, token: str | None = None) -> str:
+        """Gives the cluster this token or a new one, and returns it. Call it before the nodes start."""
+        token = token or secrets.token_hex(32)
         file = self.folder / "token"
         file.write_text(token)
         self.settings["STEADFAST_TOKEN_FILE"] = str(file)
@@ -239,8 +240,10 @@ class Cluster:
         return contextlib.closing(HTTPConnection(self.address(node, "http"), timeout=timeout_s))
 
     def shards_seen_by(self, node: int) -> list[dict[str, Any]]:
-        with self.http(node) as connection:
-            connection.request("GET", "/v1/cluster/status")
+        ca, token = (self.settings.get(f"STEADFAST_{name}") for name in ("TLS_CA", "TOKEN_FILE"))
+        secure = ca and HTTPSConnection(self.address(node, "http"), timeout=WAIT_S, context=ssl.create_default_context(cafile=ca))
+        with contextlib.closing(secure) if secure else self.http(node) as connection:
+            connection.request("GET", "/v1/cluster/status", headers={"Authorization": f"Bearer {Path(token).read_text().split()[0]}"} if token else {})
             shards: list[dict[str, Any]] = json.load(connection.getresponse())["shards"]
         return shards
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from launcher import HOST, MASTER_NAME, Server, await_condition
-from resp import ask, reply_of
+from resp import LOGINS, Login, ask, reply_of
 
 SLOTS = 16384
 
@@ -26,7 +26,13 @@ def redis(program: str, folder: Path, port: int, *settings: str) -> Server:
     """Its settings are in a file, because Sentinel records there what the server has become."""
     home = folder / f"redis-{port}"
     home.mkdir()
-    (home / "redis.conf").write_text("\n".join([f"bind {HOST}", f"port {port}", f'dir "{home}"', *settings, ""]))
+    login, listening = LOGINS.get(port, Login()), [f"port {port}"]
+    if login.certificates:
+        own = f"{login.certificates}/{HOST}.pem"
+        listening = ["port 0", f"tls-port {port}", f"tls-cert-file {own}", f"tls-key-file {own}", f"tls-ca-cert-file {login.certificates}/ca.pem",
+                     "tls-auth-clients no", "tls-replication yes", "tls-cluster yes"]
+    passwords = [f"{name} {login.password}" for name in ("requirepass", "masterauth") if login.password]
+    (home / "redis.conf").write_text("\n".join([f"bind {HOST}", *listening, *passwords, f'dir "{home}"', *settings, ""]))
     return Server([program, home / "redis.conf"], [port], home / "redis.log")
 
 
@@ -34,6 +40,8 @@ def redis(program: str, folder: Path, port: int, *settings: str) -> Server:
 def sentinels(program: str, folder: Path, ports: list[int], master_port: int, *settings: str) -> Iterator[list[Server]]:
     """Three, with a quorum of two. Redisson refuses a single one."""
     monitor = f"sentinel monitor {MASTER_NAME} {HOST} {master_port} 2"
+    if password := LOGINS.get(master_port, Login()).password:
+        settings = (f"sentinel auth-pass {MASTER_NAME} {password}", *settings)
     servers = [redis(program, folder, port, monitor, *settings) for port in ports]
     with contextlib.ExitStack() as stack:
         for server in servers:

@@ -1,14 +1,43 @@
 """A client for RESP2 and RESP3. Unlike a library, it never retries, follows a redirection or reshapes a reply."""
 
+import functools
 import socket
+import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Self
 
 # Every byte is one character, so that strings can hold any value.
 ENCODING = "latin-1"
 
 Command = Sequence[object]
+
+
+@dataclass(frozen=True)
+class Login:
+    """What a server demands. `certificates` is a folder of `steadfast certs`, with a certificate for loopback."""
+
+    password: str | None = None
+    certificates: Path | None = None
+
+    def wrap(self, plain: socket.socket) -> socket.socket:
+        return trusting((self.certificates / "ca.pem").read_text()).wrap_socket(plain, server_hostname="127.0.0.1") if self.certificates else plain
+
+    def flags(self) -> list[str]:
+        """Those of redis-cli and redis-benchmark."""
+        return (["-a", self.password] if self.password else []) + (["--tls", "--cacert", f"{self.certificates}/ca.pem"] if self.certificates else [])
+
+
+# The servers that demand something, by their ports.
+LOGINS: dict[int, Login] = {}
+
+
+@functools.cache
+def trusting(ca: str) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(cadata=ca)
+    return context
 
 
 class Refusal(str):
@@ -48,12 +77,16 @@ def encode(commands: Sequence[Command]) -> bytes:
 
 
 class Client:
-    """A connection to a port on loopback."""
+    """A connection to a port on loopback, logged in as `LOGINS` says."""
 
     def __init__(self, port: int, timeout_s: float = 60):
         self.socket = socket.create_connection(("127.0.0.1", port), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        login = LOGINS.get(port, Login())
+        self.socket = login.wrap(self.socket)
         self.replies = self.socket.makefile("rb")
+        if login.password:
+            self.ask("AUTH", login.password)
 
     def __enter__(self) -> Self:
         return self

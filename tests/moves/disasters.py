@@ -1,5 +1,6 @@
 """Restores, archives and standbys on their worst day."""
 
+import datetime
 import itertools
 import os
 import pty
@@ -146,7 +147,7 @@ def repeat_beside_half_a_key(bed: Testbed) -> None:
 
     port = bed.relay(lambda: ours.ports(1)["http"], passes)
     restore = ["restore", "backup", "--prefix", "jobs", "--yes"]
-    first = bed.start_program("restore", *ours.command(*restore, endpoint=f"http://{HOST}:{port}"))
+    first = bed.start_program("restore", *ours.command(*restore, endpoint=f"{ours.scheme}://{HOST}:{port}"))
     first.expect_end(-9, "room is short")
     bed.expect(ours, restore)
     assert ask(redis_port(ours), "KEYS", "*") == ["jobs"] and ask(redis_port(ours), "LLEN", "jobs") == 6_000
@@ -180,7 +181,7 @@ def rdb_of_a_large_key(bed: Testbed) -> None:
     ours = bed.cluster(1, 1, memory_limit="512MiB")
     for _ in range(320):
         ask(redis_port(ours), "RPUSH", "events", *(os.urandom(500).hex() for _ in range(500)))
-    subprocess.run(["redis-cli", "-p", str(redis_port(ours)), "--rdb", bed.folder / "dump.rdb"], check=True, capture_output=True)
+    bed.redis_cli(redis_port(ours), "--rdb", bed.folder / "dump.rdb")
     [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{ours.process(1).pid}/status").read_text())
     assert int(peak_kib) <= 512 << 10 and 160_000_000 < (bed.folder / "dump.rdb").stat().st_size, peak_kib
 
@@ -258,3 +259,78 @@ def shards_that_come_whole(bed: Testbed) -> None:
     first.await_healthy()
     assert "no room for both" in start_standby(bed, first, standby).log.read_text()
     await_equal(lambda: contents(redis_port(first)), lambda: contents(redis_port(standby)))
+
+
+def repeated_undo(bed: Testbed) -> None:
+    """The same words restore the same instant, the audit log names it, and a confined user needs no more rights."""
+    ours, archive = bed.cluster(1, 2), bed.folder / "archive"
+    fill(ours, "shop/", 200, 20_000)
+    stream = bed.start(ours, "stream", "--to", str(archive), "--every", "200ms")
+    await_condition("marks", lambda: 10 < len(marks(archive)))
+    before = contents(redis_port(ours))
+    ask(redis_port(ours), "FLUSHALL")
+    flushed = datetime.datetime.fromisoformat(await_mark(archive, stream))
+
+    def passes(sent_bytes: int) -> bool:
+        if 1 << 20 < sent_bytes:
+            first.process.kill()
+        return True
+
+    restore = ["restore", str(archive), "--at", "-1500ms", "--prefix", "shop/", "--yes"]
+    port = bed.relay(lambda: ours.ports(1)["http"], passes)
+    first = bed.start_program("restore", *ours.command(*restore, endpoint=f"{ours.scheme}://{HOST}:{port}"))
+    first.expect_end(-9, "add            200")
+    await_condition("later marks", lambda: 2 < (marks(archive)[-1] - flushed).total_seconds())
+    bed.expect(ours, restore, says="repeating the earlier restore")
+    assert contents(redis_port(ours)) == before
+    await_condition("the audit log", lambda: "has restored the keys with a prefix" in (ours.folder / "node-1.log").read_text())
+    ours.cli("role", "set", "shop", "--write", "shop/")
+    ours.cli("user", "set", "web", "--role", "shop")
+    (bed.folder / "web.token").write_text(ours.cli("token", "create", "web", "test"))
+    ask(redis_port(ours), "DEL", "shop/1")
+    ours.login_flags = [it for it in ours.login_flags if "token" not in it] + ["--token-file=web.token"]
+    bed.expect(ours, ["restore", str(archive), "--at", str(int(marks(archive)[5].timestamp() * 1_000)), "--prefix", "shop/1", "--yes"])
+    assert contents(redis_port(ours)) == before
+
+
+def heirs(bed: Testbed) -> None:
+    """A place with several clusters is not in doubt if each has begun with all that the one before has stored."""
+    first, second, third, fourth = (bed.cluster(1, 1) for _ in range(4))
+    archive = bed.folder / "archive"
+    stream = bed.start(first, "stream", "--to", str(archive), "--every", "200ms")
+    for _ in range(2):
+        await_mark(archive, stream)
+        ask(redis_port(first), "INCR", "orders")
+    await_mark(archive, stream)
+    stream.kill()
+    for heir, orders in (second, 3), (third, 4):
+        bed.expect(heir, ["restore", "archive"])
+        assert ask(redis_port(heir), "INCR", "orders") == orders
+        bed.expect(heir, ["backup", "--to", "archive"])
+    bed.expect(second, ["backup", "--to", "archive"])
+    bed.expect(fourth, ["restore", "archive"], 2, "3 clusters")
+    # The hourly job names its files by the time alone.
+    (bed.folder / "hourly").mkdir()
+    for hour in 10, 11:
+        between = datetime.datetime.now(datetime.UTC).isoformat()
+        ask(redis_port(third), "SET", "hour", hour)
+        bed.expect(third, ["backup", "-f", f"hourly/2027-01-01T{hour}0000Z.backup"])
+    bed.expect(fourth, ["restore", "hourly", "--at", between], says="restored 2 keys")
+    assert ask(redis_port(fourth), "GET", "hour") == "10"
+
+
+def recovered_standby(bed: Testbed) -> None:
+    """Whichever shards its survivors lack, it stays closed, and gets all keys anew."""
+    first, standby = bed.cluster(1, 1), bed.cluster(5, 6)
+    fill(first, "order/", 300)
+    start_standby(bed, first, standby).kill()
+    for node in standby.ids:
+        standby.stop(node)
+    recover = ["cluster", "recover", "--data", str(standby.folder / "node-1")]
+    [cluster] = re.findall(r"cluster (\w{32})", bed.expect(standby, [*recover, "--plan"], says="ARE LOST"))
+    bed.expect(standby, [*recover, "--confirm", cluster])
+    standby.start(1)
+    standby.await_healthy()
+    bed.expect(standby, ["cluster", "promote"], 9, "no whole copy")
+    start_standby(bed, first, standby)
+    assert contents(redis_port(standby)) == contents(redis_port(first))

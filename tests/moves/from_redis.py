@@ -2,13 +2,12 @@
 
 import itertools
 import re
-import subprocess
 import time
 from collections.abc import Callable
 
 import install
 import references
-from testbed import Testbed, kill_a_leader, redis_port, split_a_shard
+from testbed import PASSWORD, Testbed, kill_a_leader, redis_port, split_a_shard
 from catalog import APPS, Workspace
 from contents import Contents, await_equal, contents
 from launcher import HOST, MASTER_NAME, Cluster, Server, await_condition
@@ -20,10 +19,6 @@ LIBRARY = "#!lua name=moved\nredis.register_function('answer', function() return
 PAUSE_MS_MAX = 2_000
 
 
-def url(port: int) -> str:
-    return f"redis://{HOST}:{port}"
-
-
 def takes_a_write(port: int) -> bool:
     """Changes a key, trying several for the sake of a master that has only some slots."""
     return any(isinstance(reply_of(port, "INCR", f"written:{number}"), int) for number in range(20))
@@ -33,7 +28,7 @@ def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_so
     """Follows through each kind of fault, with a comparison after each, and cuts over."""
     ours, writer = bed.cluster(3, 2), Writer(bed.rng, masters, random_commands)
     with writer.running():
-        replicator = bed.start(ours, "follow", url(seed_port), "--resync")
+        replicator = bed.start(ours, "follow", bed.url(seed_port), "--resync")
         await_condition("the first copy", lambda: "following:" in replicator.log.read_text())
 
     def copied() -> Contents:
@@ -55,7 +50,7 @@ def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_so
         assert reply_of(port, "FUNCTION", "LOAD", LIBRARY) == "moved"
     await_condition("the function", lambda: reply_of(redis_port(ours), "FUNCTION", "DELETE", "moved") == "OK")
     with writer.running():
-        said = bed.expect(ours, ["follow", url(seed_port), "--cut-over"])
+        said = bed.expect(ours, ["follow", bed.url(seed_port), "--cut-over"])
     replicator.expect_end(0, "")
     keys = await_equal(lambda: contents(*masters()), lambda: contents(redis_port(ours)))
     assert all(isinstance(reply_of(port, "SET", "late", 1), Refusal) for port in masters())
@@ -77,7 +72,7 @@ def move_back(bed: Testbed, ours: Cluster) -> None:
                 client.pipeline([["SELECT", db], ["EVAL", "for _, it in ipairs(redis.call('HKEYS', KEYS[1])) do "
                                                   "redis.call('HPERSIST', KEYS[1], 'FIELDS', 1, it) end", 1, key]])
     bed.expect(ours, ["export", "--format", "rdb", "--for", dialect, "-f", "exported.rdb"])
-    subprocess.run(["redis-cli", "-p", str(redis_port(ours)), "--rdb", bed.folder / "synced.rdb"], check=True, capture_output=True)
+    bed.redis_cli(redis_port(ours), "--rdb", bed.folder / "synced.rdb")
     for name in ["exported.rdb", "synced.rdb"][: 1 if dialect == "valkey" else 2]:
         redis = bed.redis(f"dir {bed.folder}", f"dbfilename {name}")
         await_condition("Redis to load the file", lambda: reply_of(redis.port, "PING") == "PONG")
@@ -131,16 +126,17 @@ def moving_slot(bed: Testbed) -> None:
     ours, masters = bed.cluster(1, 1), bed.enter_context(references.redis_masters(bed.reference, bed.folder, next(bed.ports)))
     giver, taker, slot = masters[0].port, masters[1].port, reply_of(masters[0].port, "CLUSTER", "KEYSLOT", "b")
     reply_of(giver, "MSET", "{b}1", 1, "{b}2", 2)
-    replicator = bed.start(ours, "follow", url(giver))
+    replicator = bed.start(ours, "follow", bed.url(giver))
     await_condition("the copy", lambda: "following:" in replicator.log.read_text())
     reply_of(taker, "CLUSTER", "SETSLOT", slot, "IMPORTING", reply_of(giver, "CLUSTER", "MYID"))
     reply_of(giver, "CLUSTER", "SETSLOT", slot, "MIGRATING", reply_of(taker, "CLUSTER", "MYID"))
-    assert reply_of(giver, "MIGRATE", HOST, taker, "{b}1", 0, 5_000) == "OK"
+    login = ["AUTH", bed.login.password] if bed.login.password else []
+    assert reply_of(giver, "MIGRATE", HOST, taker, "{b}1", 0, 5_000, *login) == "OK"
     replicator.expect_end(9, "slots have moved")
     bed.expect(ours, ["cluster", "promote"], 9, "no whole copy")
-    replicator = bed.start(ours, "follow", url(giver), "--resync")
+    replicator = bed.start(ours, "follow", bed.url(giver), "--resync")
     await_condition("the replicator to wait", lambda: "is moving" in replicator.log.read_text())
-    assert reply_of(giver, "MIGRATE", HOST, taker, "{b}2", 0, 5_000) == "OK"
+    assert reply_of(giver, "MIGRATE", HOST, taker, "{b}2", 0, 5_000, *login) == "OK"
     for master in reversed(masters):
         reply_of(master.port, "CLUSTER", "SETSLOT", slot, "NODE", reply_of(taker, "CLUSTER", "MYID"))
     await_condition("a new copy", lambda: reply_of(redis_port(ours), "MGET", "{b}1", "{b}2") == ["1", "2"])
@@ -148,13 +144,13 @@ def moving_slot(bed: Testbed) -> None:
 
 def refusals(bed: Testbed) -> None:
     ours, redis = bed.cluster(1, 2, memory_max="32MiB"), bed.redis("user limited on >secret ~* +@all -psync")
-    follow = ["follow", url(redis.port)]
-    bed.expect(ours, ["follow", f"redis://limited:wrong@{HOST}:{redis.port}"], 2, "AUTH")
+    follow = ["follow", bed.url(redis.port)]
+    bed.expect(ours, ["follow", bed.url(redis.port, "limited:wrong@")], 2, "AUTH")
     with Client(redis_port(ours)) as client:
         client.ask("SET", "mine", 1)
         bed.expect(ours, follow, 9, "1 key")
         client.ask("DEL", "mine")
-    bed.expect(ours, ["follow", f"redis://limited:secret@{HOST}:{redis.port}"], 9, "steadfast import")
+    bed.expect(ours, ["follow", bed.url(redis.port, "limited:secret@")], 9, "steadfast import")
     assert reply_of(redis_port(ours), "DEL", "mine") == 0, "a replicator that cannot begin has closed the cluster"
 
     reply_of(redis.port, "SET", "kept", 1)
@@ -180,11 +176,11 @@ def cut_over_after_stop(bed: Testbed) -> None:
     """The cut-over has to run a replicator of its own, although an idle source needs no catching up."""
     ours, redis = bed.cluster(1, 1), bed.redis()
     reply_of(redis.port, "SET", "kept", 1)
-    replicator = bed.start(ours, "follow", url(redis.port))
+    replicator = bed.start(ours, "follow", bed.url(redis.port))
     await_condition("the copy", lambda: "following:" in replicator.log.read_text())
     replicator.process.kill()
     # Clients take a while to move.
-    bed.expect(ours, ["follow", url(redis.port), "--cut-over", "--switch", "sleep 1"], 0, "paused")
+    bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over", "--switch", "sleep 1"], 0, "paused")
     assert reply_of(redis_port(ours), "GET", "kept") == "1"
     assert "NOREPLICAS" in reply_of(redis.port, "SET", "late", 1)
 
@@ -192,12 +188,18 @@ def cut_over_after_stop(bed: Testbed) -> None:
 def celery(bed: Testbed) -> None:
     """The workers and the producer know one address, which the cut-over points at the cluster."""
     app = APPS["celery"]
+    # As most that use `requirepass`, the application has no TLS.
+    bed.secure(has_tls=False, has_logins=True)
     install.pip(["celery", "redis", "packaging"])
     ours, redis, switched = bed.cluster(3, "auto"), bed.redis(), bed.folder / "switched"
     port = bed.relay(lambda: redis_port(ours) if switched.exists() else redis.port)
-    queue = Queue(bed.enter_context(Workspace(app, bed.folder / "celery", PORT=str(port))))
+    queue = Queue(bed.enter_context(Workspace(app, bed.folder / "celery", PORT=str(port), REDIS_PASSWORD=PASSWORD)))
     queue.feed(100)
-    cut_over = bed.start(ours, "follow", url(redis.port), "--cut-over", "--switch", f"touch {switched}")
+    check = ["follow", bed.url(redis.port), "--dry-run"]
+    [advice] = re.findall(r"next  steadfast (.*)", bed.expect(ours, check, 10, "password of: default"))
+    bed.expect(ours, advice.split())
+    print(bed.expect(ours, check).strip())
+    cut_over = bed.start(ours, "follow", bed.url(redis.port), "--cut-over", "--switch", f"touch {switched}")
     while cut_over.process.poll() is None:
         # An unoptimised cluster must be able to keep up.
         queue.offer(queue.offered + 1)

@@ -153,6 +153,7 @@ def advice(bed: Testbed) -> None:
 def import_advice(bed: Testbed) -> None:
     ours = bed.cluster(1, 1)
     environment = bed.environment | {"STEADFAST_ENDPOINTS": ours.endpoints()}
+    environment |= {f"STEADFAST_{name[2:].upper().replace('-', '_')}": value for name, value in (it.split("=") for it in ours.login_flags)}
     login = {"key": "login", "ttl_ms": 3_600_000, "db": 2}
     binary = {"key": "binary", "value64": "_w", "db": 2}
     for first, value in (login | {"value": "ann", "owner": "web"}, "ann"), (login | {"value": {"id": 1}}, '{"id":1}'):

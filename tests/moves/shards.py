@@ -49,12 +49,14 @@ def many_changes(bed: Testbed) -> None:
 
 
 def split_for_room(bed: Testbed) -> None:
+    bed.secure(has_tls=False, has_logins=False)
     ours = bed.cluster(5, "auto", memory_max="32MiB")
     await_split_beside_applications(bed, ours, "-c 1 -n 2300 -r 100000000 -d 10000 -t set")
 
 
 def split_for_load(bed: Testbed) -> None:
     """Each write searches a list, so that the shard is busy and the connections are not. A pipeline would span both children."""
+    bed.secure(has_tls=False, has_logins=False)
     ours = bed.cluster(1, "auto", threads="2")
     for number in range(100):
         ask(redis_port(ours), "RPUSH", f"list:{number:012}", *range(20_000))

@@ -8,7 +8,6 @@ import time
 from pathlib import Path
 
 from testbed import Testbed, redis_port
-from from_redis import url
 from launcher import await_condition
 from resp import Client, ask, reply_of
 from streams import await_mark
@@ -30,12 +29,13 @@ def fill(port: int) -> None:
 
 
 def follow_rate(bed: Testbed) -> None:
+    bed.secure(has_tls=False, has_logins=False)
     for shards in "auto", 6:
         ours, redis, direct, followed = bed.cluster(3, shards), bed.redis(), [], []
         for _ in range(bed.rounds):
             direct.append(set_rate(redis_port(ours), 16))
         assert reply_of(redis_port(ours), "FLUSHALL") == "OK"
-        replicator = bed.start(ours, "follow", url(redis.port))
+        replicator = bed.start(ours, "follow", bed.url(redis.port))
         await_condition("the first copy", lambda: "following:" in replicator.log.read_text())
         for _ in range(bed.rounds):
             began = time.monotonic()
@@ -51,6 +51,7 @@ def follow_rate(bed: Testbed) -> None:
 
 def stream_cost(bed: Testbed) -> None:
     """Each round has a new cluster, since nodes go on noting keys for a stream that has been killed."""
+    bed.secure(has_tls=False, has_logins=False)
     ratios = []
     for number in range(bed.rounds):
         ours, archive = bed.cluster(3, "auto"), bed.folder / f"archive-{number}"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from testbed import Testbed, Tool, kill_a_leader, redis_port, split_a_shard
 from contents import await_equal, contents
-from launcher import HOST, Cluster, await_condition, await_port
+from launcher import HOST, Cluster, await_condition
 from resp import Client, reply_of
 from writers import ACCOUNTS, BALANCE, Writer, random_commands, transfer
 
@@ -129,13 +129,9 @@ def undo_flush(bed: Testbed) -> None:
 
 
 def s3(bed: Testbed) -> None:
-    port, is_failing, login = next(bed.ports), False, "only-for-this-test"
-    (bed.folder / "minio/bucket").mkdir(parents=True)
+    port, is_failing = bed.minio(), False
     relay = bed.relay(lambda: port, lambda sent_bytes: not is_failing or sent_bytes < 3 << 20)
-    bed.environment |= {"MINIO_ROOT_USER": login, "MINIO_ROOT_PASSWORD": login, "MINIO_UPDATE": "off", "MINIO_BROWSER": "off",
-                          "AWS_ACCESS_KEY_ID": login, "AWS_SECRET_ACCESS_KEY": login, "AWS_ENDPOINT_URL": f"http://{HOST}:{relay}"}
-    minio = bed.start_program("minio", "minio", "server", "--address", f"{HOST}:{port}", "minio")
-    await_port(port, minio.process, minio.log)
+    bed.environment["AWS_ENDPOINT_URL"] = f"http://{HOST}:{relay}"
 
     def storage(*words: str) -> str:
         return subprocess.check_output(["steadfast-storage", *words], env=bed.environment, cwd=bed.folder, text=True)

@@ -13,7 +13,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 import references
-from launcher import HOST, Cluster, Server, await_condition
+from launcher import HOST, Cluster, Server, await_condition, await_port
+from resp import LOGINS, Login
+
+PASSWORD = "of-the-application"
+TOKEN = "of-all-clusters-in-this-scenario"
+# More than a scenario takes.
+PORTS = 1_000
 
 
 class Tool:
@@ -48,6 +54,8 @@ class Tool:
 
 
 class Testbed(contextlib.ExitStack):
+    """Its clusters and its Redis servers have TLS and logins, unless `--plain` or the scenario says otherwise."""
+
     def __init__(self, options: argparse.Namespace, folder: Path):
         super().__init__()
         self.binary: Path = options.binary.resolve()
@@ -57,16 +65,46 @@ class Testbed(contextlib.ExitStack):
         self.ports, self.logs = itertools.count(options.base_port, 40), itertools.count(1)
         # The login to any other store or cluster must not be inherited.
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(folder), "TMPDIR": str(folder)}
+        self.all_ports = range(options.base_port, options.base_port + PORTS)
+        self.make_certificates(folder / "certs")
+        self.secure(has_tls=not options.plain, has_logins=not options.plain)
+
+    def make_certificates(self, folder: Path, *flags: str) -> Path:
+        subprocess.run([self.binary, "certs", HOST, "--dir", folder, *flags], check=True, capture_output=True)
+        return folder
+
+    def secure(self, has_tls: bool, has_logins: bool) -> None:
+        """Call it before any server starts."""
+        self.login = Login(PASSWORD if has_logins else None, self.folder / "certs" if has_tls else None)
+        LOGINS.update(dict.fromkeys(self.all_ports, self.login))
+        self.environment.pop("REDISCLI_AUTH", None)
+        self.environment |= {"REDISCLI_AUTH": PASSWORD} if has_logins else {}
+
+    def name(self, port: int, login: str = "") -> str:
+        """How messages call a Redis."""
+        return f"redis{'s' if self.login.certificates else ''}://{login}{HOST}:{port}"
+
+    def url(self, port: int, login: str = "") -> str:
+        return self.name(port, login) + (f"?ca={self.login.certificates}/ca.pem" if self.login.certificates else "")
+
+    def redis_cli(self, port: int, *words: str | Path) -> str:
+        return subprocess.run(["redis-cli", "-p", str(port), *LOGINS[port].flags(), *words], check=True, capture_output=True, text=True).stdout
 
     def cluster(self, nodes: int, shards: int | str, **settings: str) -> Cluster:
-        cluster = self.unstarted_cluster(nodes, shards, **settings)
+        cluster = self.unstarted_cluster(nodes, shards, None, **settings)
         cluster.bootstrap()
         return cluster
 
-    def unstarted_cluster(self, nodes: int, shards: int | str, **settings: str) -> Cluster:
+    def unstarted_cluster(self, nodes: int, shards: int | str, login: Login | None = None, **settings: str) -> Cluster:
         port = next(self.ports)
         cluster = Cluster(self.binary, self.folder / f"cluster-{port}", port, nodes, shards)
         cluster.settings |= {f"STEADFAST_{name.upper()}": value for name, value in settings.items()}
+        login = login or Login(self.login.password and TOKEN, self.login.certificates)
+        LOGINS.update({cluster.ports(node)["redis"]: login for node in range(10)})
+        if login.password:
+            cluster.require_token(login.password)
+        if login.certificates:
+            cluster.require_tls(login.certificates / "ca.pem", login.certificates / f"{HOST}.pem")
         self.push(cluster)
         return cluster
 
@@ -78,6 +116,16 @@ class Testbed(contextlib.ExitStack):
     def redis(self, *settings: str, program: str | None = None) -> Server:
         defaults = ['save ""', "repl-diskless-sync-delay 0", "repl-backlog-size 64mb"]
         return self.enter_context(references.redis(program or self.reference, self.folder, next(self.ports), *defaults, *settings))
+
+    def minio(self) -> int:
+        """Starts a store with the bucket `bucket`, and gives the commands its login. Returns its port."""
+        port, login = next(self.ports), "only-for-this-test"
+        (self.folder / "minio/bucket").mkdir(parents=True)
+        self.environment |= {"MINIO_ROOT_USER": login, "MINIO_ROOT_PASSWORD": login, "MINIO_UPDATE": "off", "MINIO_BROWSER": "off",
+                             "AWS_ACCESS_KEY_ID": login, "AWS_SECRET_ACCESS_KEY": login, "AWS_ENDPOINT_URL": f"http://{HOST}:{port}"}
+        minio = self.start_program("minio", "minio", "server", "--address", f"{HOST}:{port}", "minio")
+        await_port(port, minio.process, minio.log)
+        return port
 
     def start(self, cluster: Cluster, *words: str) -> Tool:
         return self.start_program(words[0], *cluster.command(*words))
@@ -121,6 +169,11 @@ class Testbed(contextlib.ExitStack):
         self.callback(listener.shutdown, socket.SHUT_RDWR)
         threading.Thread(target=accept, daemon=True).start()
         return listener.getsockname()[1]
+
+
+def is_handshake(sent: bytes) -> bool:
+    """Whether bytes that a client has sent are of TLS's own."""
+    return sent[:2] in (b"\x14\x03", b"\x16\x03")
 
 
 def redis_port(cluster: Cluster) -> int:

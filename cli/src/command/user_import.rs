@@ -19,12 +19,9 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 pub(super) async fn import_users(client: &Client, source: &str) -> Result<AclCliOutput, CliError> {
     let users = if source.contains("://") { ask_server(&RedisUrl::parse(source)?)? } else { read_file(source)? };
     let (mut imported, mut left_out) = (BTreeSet::new(), Vec::new());
-    for AclUser { name, rules } in users {
-        match client.import_user(&name, &AclRulesRequest { rules }).await {
-            Ok(_) => drop(imported.insert(name)),
-            Err(ClientError::Problem { problem, .. }) if [400, 409].contains(&problem.status) => {
-                left_out.push(escape_line(format!("{name}: {}", problem.detail).as_bytes()));
-            }
+    for user in users {
+        match import_user(client, user, &mut left_out).await {
+            Ok(name) => imported.extend(name),
             Err(error) if imported.is_empty() => return Err(error.into()),
             Err(error) => {
                 return Err(CliError::Failed {
@@ -39,6 +36,35 @@ pub(super) async fn import_users(client: &Client, source: &str) -> Result<AclCli
     let mut view = client.users().await?;
     view.users.retain(|name, _| imported.contains(name));
     Ok(AclCliOutput::Imported { view, left_out })
+}
+
+/// Returns the user's name, unless it is left out. A command that cannot be granted only leaves out that rule.
+async fn import_user(
+    client: &Client,
+    user: AclUser,
+    left_out: &mut Vec<String>,
+) -> Result<Option<String>, ClientError> {
+    let AclUser { name, rules } = user;
+    let mut request = AclRulesRequest { rules };
+    loop {
+        let detail = match client.import_user(&name, &request).await {
+            Ok(_) => return Ok(Some(name)),
+            Err(ClientError::Problem { problem, .. }) if [400, 409].contains(&problem.status) => problem.detail,
+            Err(error) => return Err(error),
+        };
+        let (place, why) = refused_rule(&detail).map_or((None, &detail[..]), |(place, why)| (Some(place), why));
+        let Some(place) = place.filter(|it| request.rules.get(*it).is_some_and(|rule| rule.starts_with('+'))) else {
+            left_out.push(escape_line(format!("the user {name}: {why}").as_bytes()));
+            return Ok(None);
+        };
+        left_out.push(escape_line(format!("{} of {name}: {why}", request.rules.remove(place)).as_bytes()));
+    }
+}
+
+/// Returns the index of the rule that a refusal is about, and the reason.
+fn refused_rule(detail: &str) -> Option<(usize, &str)> {
+    let (number, why) = detail.split_once("modifier ")?.1.split_once(": ")?;
+    Some((number.parse::<usize>().ok()?.checked_sub(1)?, why))
 }
 
 fn ask_server(url: &RedisUrl) -> Result<Vec<AclUser>, CliError> {

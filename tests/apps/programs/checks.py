@@ -11,7 +11,8 @@ PORT = int(os.environ.get("PORT", 0))
 SENTINELS = [(HOST, int(port)) for port in os.environ.get("SENTINEL_PORTS", "").split()]
 # All nodes, for clients of memcached.
 PORTS = [int(port) for port in os.environ.get("PORTS", "").split()]
-URL = f"redis://{HOST}:{PORT}"
+LOGIN = f":{os.environ['REDIS_PASSWORD']}@" if "REDIS_PASSWORD" in os.environ else ""
+URL = f"redis://{LOGIN}{HOST}:{PORT}"
 WAIT_S = 20
 
 

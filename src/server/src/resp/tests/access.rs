@@ -443,3 +443,25 @@ fn acl_rules_may_name_subcommands_and_commands_that_are_missing() {
         assert!(replies.starts_with("+OK\\r\\n+OK\\r\\n-NOPERM"), "{replies}");
     });
 }
+
+#[test]
+fn a_password_without_a_name_has_the_rights_of_default_and_its_hash_is_no_password() {
+    const DIGEST_OF_SECRET: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+    with_auth_port(1, async |port| {
+        let mut admin = RespTestClient::connect_and_log_in(&port, TOKEN).await;
+        assert_eq!(admin.run_inline(&format!("ACL SETUSER default on #{DIGEST_OF_SECRET} ~app:* +@all")).await, "+OK");
+        let mut client = RespTestClient::connect_and_log_in(&port, "secret").await;
+        assert_eq!(client.run_inline("SET app:k 1").await, "+OK");
+        for denied in ["SET other 1", "ACL SETUSER default +@admin", "CONFIG SET requirepass mine"] {
+            assert!(client.run_inline(denied).await.starts_with("-NOPERM"), "{denied}");
+        }
+        assert_eq!(admin.run_inline("SET other 1").await, "+OK", "the cluster token is not confined");
+        assert!(!admin.run_inline("ACL LIST").await.contains(DIGEST_OF_SECRET));
+        assert_eq!(admin.run_inline("CONFIG SET requirepass newer").await, "+OK");
+        let mut client = RespTestClient::connect_and_log_in(&port, "newer").await;
+        assert!(client.run_inline("SET other 1").await.starts_with("-NOPERM"), "a new password grants nothing");
+        assert_eq!(admin.run_inline(&format!("ACL SETUSER default #{DIGEST_OF_SECRET}")).await, "+OK");
+        let refusal = RespTestClient::connect(&port).run_inline(&format!("AUTH {DIGEST_OF_SECRET}")).await;
+        assert!(refusal.starts_with("-WRONGPASS"), "{refusal}");
+    });
+}
