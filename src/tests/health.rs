@@ -297,12 +297,17 @@ const PROVOCATIONS: &[Provocation] = &[
     ("zone-missing", Warn, "n2 has no zone", |it| it.members[1].zone = None),
     ("no-backup", Warn, "15000", |it| change_diagnostics(it, |it| it.last_backup_ms = None)),
     ("backup-old", Warn, "26 h ago", |it| change_diagnostics(it, |it| it.now_ms += 2 * HOUR_MS)),
-    ("job-overdue", Warn, "job 7, the stream at /b, has no write since 2027-01-15 08:00:00", |it| {
-        let job = json!({
-            "id": 7, "kind": "stream", "place": "/b", "protects_until_ms": NOW_MS, "lag_ms": 0, "runs_ms": [], "overdue": true,
-        });
-        it.status.warnings.extend(JobsView { jobs: vec![from_value(job).unwrap()] }.warning());
-    }),
+    (
+        "job-overdue",
+        Warn,
+        "job 7, the stream at /b, is overdue, and lacks all writes since 2027-01-15 08:00:00",
+        |it| {
+            let job = json!({
+                "id": 7, "kind": "stream", "place": "/b", "protects_until_ms": NOW_MS, "lag_ms": 0, "runs_ms": [], "overdue": true,
+            });
+            it.status.warnings.extend(JobsView { jobs: vec![from_value(job).unwrap()] }.warning());
+        },
+    ),
     ("shard-skewed", Warn, "s2 has 10001 keys, the others 5000 keys", |it| it.status.shards[2].keys = 10_001),
     ("shard-skewed", Warn, "s3 has 1.0GiB, the others 256MiB", |it| it.status.shards[3].bytes = GIB),
 ];

@@ -17,6 +17,8 @@ pub const SCHEME: &str = "s3://";
 /// S3 takes at most 10,000 parts, each but the last of at least 5 MiB. Some stores want them equal.
 const PARTS_MAX: u64 = 10_000;
 const PART_BYTES_MIN: u64 = 8 << 20;
+/// The most that Amazon lists at once. Other stores would list more than a range needs.
+const PAGE_FILES: usize = 1_000;
 const CONCURRENT_PARTS: usize = 4;
 const CONCURRENT_DOWNLOADS: usize = 16;
 /// The library repeats a request after a lost connection or a server's error, and resumes a download.
@@ -69,7 +71,7 @@ impl Folder {
         let prefix = Some(format!("{}/", self.path)).filter(|it| it != "/");
         let offset = after.filter(|_| self.has_sorted_listings).map(|name| self.path_of(name).to_string());
         let mut options =
-            PaginatedListOptions { offset, delimiter: Some("/".into()), ..PaginatedListOptions::default() };
+            PaginatedListOptions { offset, delimiter: Some("/".into()), max_keys: Some(PAGE_FILES), ..PaginatedListOptions::default() };
         let mut files = Vec::<(u64, String)>::new();
         loop {
             let page = self.store.list_paginated(prefix.as_deref(), options.clone()).await?;

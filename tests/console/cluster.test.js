@@ -85,6 +85,7 @@ test("each page shows a healthy cluster", async (t) => {
   const job = { kind: "stream", place: "/<i>backups", keep_ms: 604_800_000, taken_at_ms: Date.now() - 7_200_000 };
   const [{ id }] = (await cluster.json("POST", "/v1/jobs", job)).jobs;
   await tab.sees("Jobs", /stream \d+.*\/<i>backups.*overdue.*job retire/);
+  await tab.sees("Streams", "A stream has stopped");
   await cluster.send("DELETE", `/v1/jobs/${id}`);
   await tab.sees("Jobs", "once they have run");
   await tab.visit("clients/slow");

@@ -307,10 +307,14 @@ def heirs(bed: Testbed) -> None:
         bed.expect(heir, ["restore", "archive"])
         assert ask(redis_port(heir), "INCR", "orders") == orders
         bed.expect(heir, ["backup", "--to", "archive"])
+    ask(redis_port(third), "FLUSHALL")
+    bed.expect(third, ["backup", "--to", "archive"])
+    bed.expect(fourth, ["restore", "archive"], 2, "has no keys")
+    ask(redis_port(third), "SET", "orders", 5)
     bed.expect(second, ["backup", "--to", "archive"])
     bed.expect(fourth, ["restore", "archive"], 2, "3 clusters")
     # The hourly job names its files by the time alone.
-    (bed.folder / "hourly").mkdir()
+    bed.expect(third, ["backup", "--to", "hourly"])
     for hour in 10, 11:
         between = datetime.datetime.now(datetime.UTC).isoformat()
         ask(redis_port(third), "SET", "hour", hour)

@@ -68,9 +68,9 @@ def dry_run(bed: Testbed) -> None:
 def imported_users(bed: Testbed) -> None:
     """Each user may do at the cluster what it may at Redis, or less, and no hash is a password."""
     bed.secure(has_tls=True, has_logins=True)
-    users = {"shop": "~shop/* +@all -@dangerous", "reader": "%R~* +@read", "retired": "off ~* +@all", "globbed": "~*:cart +@all"}
+    users = {"shop": "~shop/* +@all -@dangerous", "reader": "%R~* +@read", "retired": "off ~* +@all", "globbed": "~*:cart +@all", "monitor": "+@admin"}
     ours, redis = bed.cluster(1, 1), bed.redis(*(f"user {name} on >of-{name} {rules}" for name, rules in users.items()))
-    (bed.folder / "users.acl").write_text(bed.redis_cli(redis.port, "ACL", "LIST"))
+    (bed.folder / "users.acl").write_text("127.0.0.1:6379> ACL LIST\n" + bed.redis_cli(redis.port, "ACL", "LIST"))
     for source in "users.acl", bed.url(redis.port):
         said = bed.expect(ours, ["user", "import", source], 10, "left out the user globbed")
     commands = [["SET", "shop/a", 1], ["GET", "shop/a"], ["SET", "other", 1], ["GET", "other"], ["FLUSHDB"], ["ACL", "SETUSER", "new"]]
@@ -81,6 +81,7 @@ def imported_users(bed: Testbed) -> None:
 
     for name in "shop", "reader", "retired":
         assert allowed(redis_port(ours), name, f"of-{name}") == allowed(redis.port, name, f"of-{name}"), name
+    assert allowed(redis_port(ours), "monitor", "of-monitor") == [True] + 6 * [False]
     assert allowed(redis_port(ours), PASSWORD) == 6 * [True] + [False], "the application's password makes no administrator"
     assert not any(allowed(redis_port(ours), digest(PASSWORD)) + allowed(redis_port(ours), "shop", digest("of-shop")))
     shown = said + (ours.folder / "node-1.log").read_text() + str(ask(redis_port(ours), "ACL", "LIST"))

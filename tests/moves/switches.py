@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 from contents import contents
 from disasters import fill, start_standby
+from from_redis import LIBRARY
 from launcher import HOST, Cluster, await_condition
-from resp import Client, ask, reply_of
+from resp import Client, Refusal, ask, reply_of
 from testbed import Testbed, Tool, is_handshake, redis_port
 
 SWITCHES = 10
@@ -32,7 +33,7 @@ def counting(sites: list[Cluster]) -> Iterator[None]:
         increments, last = [["INCR", f"{{{tag}}}{client}"] for tag in "abc"], 0
         with Client(redis_port(sites[0])) as one, Client(redis_port(sites[1])) as other:
             for site in itertools.takewhile(lambda _: not stopped.wait(0.005), itertools.cycle([one, other])):
-                if isinstance(counts := site.pipeline([["MULTI"], *increments, ["EXEC"]])[-1], list):
+                if isinstance(counts := site.pipeline([["MULTI"], *increments, ["EXEC"]])[-1], list) and not all(isinstance(it, Refusal) for it in counts):
                     assert counts == 3 * [last + 1], f"{counts} follows the acknowledged {last}"
                     last += 1
         return last
@@ -52,6 +53,7 @@ def counting(sites: list[Cluster]) -> Iterator[None]:
 def planned_switches(bed: Testbed) -> None:
     sites, pauses_ms = [bed.cluster(3, 3), bed.cluster(1, 2)], []
     fill(sites[0], "order/", 1_000)
+    start_standby(bed, sites[0], sites[1]).kill()
     with counting(sites):
         for number in range(SWITCHES):
             source, standby = sites[number % 2], sites[1 - number % 2]
@@ -96,6 +98,7 @@ class Killer:
 def killed_switch(bed: Testbed) -> None:
     sites, states = [bed.cluster(1, 3), bed.cluster(1, 2)], []
     killer = Killer(bed, sites)
+    start_standby(bed, sites[0], sites[1]).kill()
     with counting(sites):
         for requests in itertools.count(1):
             source, standby = sites[1 - requests % 2], sites[requests % 2]
@@ -127,6 +130,30 @@ def half_a_switch(bed: Testbed) -> None:
     bed.expect(source, ["cluster", "promote"], 9, "repeat the cut-over")
     bed.expect(source, ["cluster", "promote", "--force"])
     assert takes_writes(source) and len(contents(redis_port(source))) == 10
+
+
+def clients_of_the_former_source(bed: Testbed) -> None:
+    """A worker learns of the switch, and nothing is acknowledged that the stream back would undo."""
+    source, standby = bed.cluster(1, 2), bed.cluster(1, 1)
+    start_standby(bed, source, standby)
+    with Client(redis_port(source), timeout_s=20) as worker, ThreadPoolExecutor(1) as pool:
+        popped = pool.submit(worker.pipeline, [["BLPOP", "jobs", 0]])
+        await_condition("the worker", lambda: "blocked_clients:1" in ask(redis_port(source), "INFO", "clients"))
+        bed.expect(source, cut_over(standby.endpoints()))
+        assert "READONLY" in popped.result()[0]
+    for change in ["FUNCTION", "LOAD", LIBRARY], ["ACL", "SETUSER", "web"], ["CONFIG", "SET", "notify-keyspace-events", "xE"]:
+        assert "READONLY" in reply_of(redis_port(source), *change), change
+
+
+def promotion_beside_a_switch(bed: Testbed) -> None:
+    """The promotion waits for a mark, and meanwhile the cut-over ends the stream."""
+    sites = [bed.cluster(1, 2), bed.cluster(1, 1)]
+    bed.start(sites[0], "stream", "--to", sites[1].endpoints()).await_words("follows from there")
+    with counting(sites):
+        promotion = bed.start(sites[1], "cluster", "promote")
+        promotion.await_words("waiting for the stream")
+        bed.expect(sites[0], cut_over(sites[1].endpoints()))
+        promotion.process.wait(60)
 
 
 def drill(bed: Testbed) -> None:

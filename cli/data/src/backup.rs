@@ -26,7 +26,7 @@ use super::archive::name::ArchivedName;
 use super::archive::retention::OtherJob;
 use super::archive::{Archive, IncomingFile, check_place, parse_retention};
 use super::description::describe;
-use super::pending::{PendingFile, directory_of};
+use super::pending::PendingFile;
 use super::stopped::StoppedCluster;
 use crate::environment::{build_client, say, wait_for_signal, wall_ms};
 use crate::jobs::{JobReporter, name_of_place};
@@ -160,11 +160,11 @@ impl BackupFlags {
             // The alert must not count it as a good one.
             return Ok(Vec::new());
         }
-        // A script gives each of its files another name.
-        let directory = self.to.as_deref().or_else(|| backup.file.as_deref().map(directory_of));
-        let place = directory.map_or_else(|| "standard output".to_owned(), name_of_place);
-        let keep_ms = self.keep.filter(|_| self.to.is_some());
-        JobReporter::new(client, JobKind::Backup, place, keep_ms).report(backup.taken_at_ms).await
+        let job = match &self.to {
+            Some(place) => JobReporter::of_archive(client, JobKind::Backup, place, self.keep),
+            None => JobReporter::of_file(client, backup.file.as_deref()),
+        };
+        job.report(backup.taken_at_ms).await
     }
 }
 
@@ -176,6 +176,7 @@ fn jobs_of_stopped(cluster: &StoppedCluster) -> Vec<JobView> {
         kind: JobKind::Backup,
         place: record.job.place.clone(),
         keep_ms: record.job.keep_ms,
+        archived: record.job.is_archived,
         protects_until_ms: record.protects_until.0,
         lag_ms: 0,
         runs_ms: record.runs.iter().map(|at| at.0).collect(),

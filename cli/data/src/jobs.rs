@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::archive::is_in_s3;
 use crate::environment::say;
 use crate::load::cluster::is_of_older_node;
+use crate::pending::directory_of;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -21,6 +22,7 @@ pub(crate) struct JobReporter {
     kind: JobKind,
     place: String,
     keep_ms: Option<u64>,
+    is_archived: bool,
     reported_at: Option<Instant>,
 }
 
@@ -34,18 +36,33 @@ pub(crate) fn name_of_place(place: &Path) -> String {
 }
 
 impl JobReporter {
-    pub(crate) fn new(client: &Client, kind: JobKind, place: String, keep_ms: Option<u64>) -> Self {
-        Self { client: client.clone(), kind, place, keep_ms, reported_at: None }
+    fn new(client: &Client, kind: JobKind, place: String) -> Self {
+        Self { client: client.clone(), kind, place, keep_ms: None, is_archived: false, reported_at: None }
+    }
+
+    pub(crate) fn of_archive(client: &Client, kind: JobKind, place: &Path, keep_ms: Option<u64>) -> Self {
+        Self { keep_ms, is_archived: true, ..Self::new(client, kind, name_of_place(place)) }
+    }
+
+    /// A script gives each of its files another name, so their directory is the place. `None`: standard output.
+    pub(crate) fn of_file(client: &Client, file: Option<&Path>) -> Self {
+        let place = file.map_or_else(|| "standard output".to_owned(), |it| name_of_place(directory_of(it)));
+        Self::new(client, JobKind::Backup, place)
     }
 
     pub(crate) fn of_standby(source: &Client, standby_id: &str) -> Self {
-        Self::new(source, JobKind::Standby, format!("cluster {standby_id}"), None)
+        Self::new(source, JobKind::Standby, format!("cluster {standby_id}"))
     }
 
     /// Returns the cluster's jobs, of which an older release knows none.
     pub(crate) async fn report(&self, taken_at_ms: u64) -> Result<Vec<JobView>, ClientError> {
-        let report =
-            JobReportRequest { kind: self.kind, place: self.place.clone(), keep_ms: self.keep_ms, taken_at_ms };
+        let report = JobReportRequest {
+            kind: self.kind,
+            place: self.place.clone(),
+            keep_ms: self.keep_ms,
+            archived: self.is_archived,
+            taken_at_ms,
+        };
         match self.client.report_job(&report).await {
             Err(error) if is_of_older_node(&error) && self.kind == JobKind::Standby => Ok(Vec::new()),
             Err(error) if is_of_older_node(&error) => {

@@ -25,7 +25,7 @@ use super::archive::upkeep::{Generation, Upkeep};
 use super::archive::{Archive, IncomingFile, chain, check_place, parse_retention};
 use crate::description::describe;
 use crate::environment::{build_client, say, wall_ms};
-use crate::jobs::{JobReporter, name_of_place};
+use crate::jobs::JobReporter;
 use crate::outage::{Outage, is_hopeless};
 use crate::stop::StopRequest;
 
@@ -140,7 +140,7 @@ impl StreamFlags {
     async fn store_marks(&self, client: &Client, stop: &StopRequest, quiet: bool) -> Result<(), CliError> {
         let archive = Archive::new(&self.to, self.key.as_deref());
         let mut generation = self.find_generation(&archive).await?;
-        let mut job = JobReporter::new(client, JobKind::Stream, name_of_place(&self.to), self.keep);
+        let mut job = JobReporter::of_archive(client, JobKind::Stream, &self.to, self.keep);
         let mut outage = Outage::default();
         let mut store_outage = Outage::default();
         let mut upkeep = Upkeep::default();

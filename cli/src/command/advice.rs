@@ -21,7 +21,7 @@ const CLI_HINTS: &[(&str, &str)] = &[
     ),
     ("no-leader", "steadfast cluster status: a majority of the shard's nodes must be up and reach each other"),
     ("name-in-use", "steadfast user list shows each user's roles and tokens"),
-    ("no-such-name", "steadfast user list, steadfast role list, or steadfast namespace list"),
+    ("no-such-name", "steadfast user list, role list, namespace list or job list"),
     ("no-such-route", "steadfast version: is the node older than this client?"),
     ("no-such-shard", "steadfast shard list"),
     ("plan-outdated", "repeat the command to see the new plan"),

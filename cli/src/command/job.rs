@@ -1,6 +1,7 @@
 //! `steadfast job`: the backups, streams and standbys that a cluster watches.
 
 use super::error::CliError;
+use super::stderr::print_stderr;
 use crate::client::Client;
 use crate::output::CliCommandResult;
 
@@ -28,10 +29,16 @@ pub enum JobSubcommand {
 }
 
 impl JobSubcommand {
-    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliCommandResult, CliError> {
         Ok(CliCommandResult::Jobs(match self {
             Self::List => client.jobs().await?,
-            Self::Retire { id } => client.retire_job(id).await?,
+            Self::Retire { id } => {
+                let others = client.retire_job(id).await?;
+                if !quiet {
+                    print_stderr(&format!("job {id} is retired; if it runs again, it returns"));
+                }
+                others
+            }
         }))
     }
 }

@@ -195,7 +195,7 @@ impl CliCommand {
             Self::Namespace(command) => command.run(&client).await,
             Self::Keys(command) => command.run(&client).await,
             Self::Shard(command) => command.run(&client, globals.quiet).await,
-            Self::Job(command) => command.run(&client).await,
+            Self::Job(command) => command.run(&client, globals.quiet).await,
             Self::Role(command) => command.run(&client).await,
             Self::User(command) => command.run(&client).await,
             Self::Token(command) => command.run(&client).await,

@@ -45,19 +45,29 @@ async fn import_user(
     left_out: &mut Vec<String>,
 ) -> Result<Option<String>, ClientError> {
     let AclUser { name, rules } = user;
-    let mut request = AclRulesRequest { rules };
+    let (mut request, mut dropped) = (AclRulesRequest { rules }, 0);
     loop {
         let detail = match client.import_user(&name, &request).await {
             Ok(_) => return Ok(Some(name)),
             Err(ClientError::Problem { problem, .. }) if [400, 409].contains(&problem.status) => problem.detail,
             Err(error) => return Err(error),
         };
-        let (place, why) = refused_rule(&detail).map_or((None, &detail[..]), |(place, why)| (Some(place), why));
-        let Some(place) = place.filter(|it| request.rules.get(*it).is_some_and(|rule| rule.starts_with('+'))) else {
-            left_out.push(escape_line(format!("the user {name}: {why}").as_bytes()));
+        let Some((place, why)) = refused_rule(&detail).filter(|(place, _)| *place < request.rules.len()) else {
+            left_out.push(escape_line(format!("the user {name}: {detail}").as_bytes()));
             return Ok(None);
         };
-        left_out.push(escape_line(format!("{} of {name}: {why}", request.rules.remove(place)).as_bytes()));
+        let rule = request.rules.remove(place);
+        // What is no rule may be a mistyped password.
+        let is_rule = rule.starts_with(['~', '%', '&', '('])
+            || rule == "nopass"
+            || rule.starts_with(['+', '-']) && rule.contains(['@', '|']);
+        let shown = if is_rule { rule.clone() } else { format!("rule {} of its line", place + dropped + 1) };
+        if !rule.starts_with('+') {
+            left_out.push(escape_line(format!("the user {name}, for {shown}: {why}").as_bytes()));
+            return Ok(None);
+        }
+        left_out.push(escape_line(format!("{shown} of {name}: {why}").as_bytes()));
+        dropped += 1;
     }
 }
 
@@ -94,10 +104,21 @@ fn read_file(path: &str) -> Result<Vec<AclUser>, CliError> {
     let text = read().map_err(|error| CliError::usage(format!("the file cannot be read: {error}"), advice))?;
     let text = text.replace("\r\n", "\n");
     let lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches('\u{feff}').trim()).zip(1..);
-    let users = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(|(line, number)| {
-        AclUser::parse(line)
-            .ok_or_else(|| CliError::usage(format!("line {number} does not begin with `user NAME`"), advice))
+    let users = lines.filter(|(line, _)| !is_noise(line)).map(|(line, number)| {
+        AclUser::parse(line).or_else(|| AclUser::parse(&line.replace('\u{a0}', " "))).ok_or_else(|| {
+            CliError::usage(
+                format!("line {number} is not a whole line of ACL LIST, such as `user NAME on ~* +@all`"),
+                advice,
+            )
+        })
     });
     let users = users.collect::<Result<Vec<_>, _>>()?;
     if users.is_empty() { Err(CliError::usage("the file has no users", advice)) } else { Ok(users) }
+}
+
+/// Whether a line is empty, a comment, or the prompt or a warning of redis-cli.
+fn is_noise(line: &str) -> bool {
+    line.split(' ')
+        .next()
+        .is_none_or(|word| word.is_empty() || word.starts_with('#') || word.ends_with('>') || word == "Warning:")
 }

@@ -5,6 +5,25 @@ use super::table::{or_dash, table_fitted_to_width};
 use crate::api::jobs::{JobKind, JobView, JobsView};
 use crate::api::units::{format_largest_unit, format_ms, format_utc};
 
+/// What all but the place and the instant take.
+const OTHER_COLUMNS_WIDTH: usize = 52;
+const PLACE_WIDTH_MIN: usize = 16;
+const DAY_MS: u64 = 86_400_000;
+
+/// Leaves out the middle of a text that is too wide.
+fn shorten(text: &str, width: usize) -> String {
+    let letters = Vec::from_iter(text.chars());
+    if letters.len() <= width {
+        return text.to_owned();
+    }
+    let (head, tail) = (&letters[..width / 2 - 1], &letters[letters.len() - (width / 2 - 2)..]);
+    format!("{}...{}", String::from_iter(head), String::from_iter(tail))
+}
+
+fn format_retention(ms: u64) -> String {
+    if ms.is_multiple_of(DAY_MS) { format_largest_unit(ms) } else { format_ms(ms) }
+}
+
 pub(super) fn job_table(view: &JobsView, style: TerminalStyle) -> String {
     if view.jobs.is_empty() {
         return "the cluster knows no backup, stream or standby".to_owned();
@@ -19,9 +38,12 @@ pub(super) fn job_table(view: &JobsView, style: TerminalStyle) -> String {
         vec![
             job.id.to_string(),
             job.kind.to_string(),
-            job.place.clone(),
+            shorten(
+                &job.place,
+                style.width.map_or(usize::MAX, |it| it.saturating_sub(OTHER_COLUMNS_WIDTH).max(PLACE_WIDTH_MIN)),
+            ),
             format_largest_unit(job.lag_ms),
-            or_dash(job.keep_ms.map(format_ms)),
+            or_dash(job.keep_ms.map(format_retention)),
             format_utc(job.protects_until_ms),
             state,
         ]

@@ -23,6 +23,9 @@ impl AclCliOutput {
                 "warning: the nodes have no --token-file, so unauthenticated clients have full \
                  access"
             }
+            Self::Imported { left_out, .. } if !left_out.is_empty() => {
+                "to change a rule, save `redis-cli ACL LIST` in a file, edit that, and import the file"
+            }
             Self::Token(_) => "keep this token: it cannot be shown again",
             Self::Users(_) | Self::Roles(_) | Self::Imported { .. } | Self::Deleted => return None,
         };

@@ -108,8 +108,12 @@ pub struct RestoreIntent {
     pub taken_at_ms: u64,
     /// How long ago the instant was said to be, which is 0 for the latest. `None`: it was named by its date or its file.
     pub ago_ms: Option<u64>,
+    /// What that meant at the first try.
+    pub asked_at_ms: u64,
     pub written_at_ms: u64,
     pub has_ended: bool,
+    /// When the restore first ended, which its repeats do not change.
+    pub first_ended_at_ms: Option<u64>,
 }
 
 impl Checkpoint {

@@ -34,6 +34,9 @@ pub struct JobReportRequest {
     pub place: String,
     /// For how long it keeps its files, in milliseconds. Null if it removes none.
     pub keep_ms: Option<u64>,
+    /// Whether it names its files by their instants, as `--to` does.
+    #[serde(default)]
+    pub archived: bool,
     /// The instant of the backup or mark, in Unix milliseconds.
     pub taken_at_ms: u64,
 }
@@ -56,6 +59,9 @@ pub struct JobView {
     pub place: String,
     /// For how long it keeps its files, in milliseconds. Null if it removes none.
     pub keep_ms: Option<u64>,
+    /// Whether it names its files by their instants, as `--to` does.
+    #[serde(default)]
+    pub archived: bool,
     /// The instant up to which its copy has all writes, in Unix milliseconds.
     pub protects_until_ms: u64,
     /// How long ago that was, in milliseconds.
@@ -83,7 +89,10 @@ impl JobsView {
     pub fn warning(&self) -> Option<Warning> {
         let overdue: Vec<_> = self.jobs.iter().filter(|job| job.overdue).collect();
         let describe = |JobView { id, kind, place, protects_until_ms, .. }: &JobView| {
-            format!("job {id}, the {kind} at {place}, has no write since {} UTC", format_utc(*protects_until_ms))
+            format!(
+                "job {id}, the {kind} at {place}, is overdue, and lacks all writes since {} UTC",
+                format_utc(*protects_until_ms)
+            )
         };
         let id = overdue.first()?.id;
         Some(Warning {

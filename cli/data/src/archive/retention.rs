@@ -39,8 +39,9 @@ pub(crate) struct OtherJob {
 
 impl OtherJob {
     pub(crate) fn among(jobs: Vec<JobView>, place: &str, keep_ms: u64) -> Vec<Self> {
-        let others =
-            jobs.into_iter().filter(|it| it.kind == JobKind::Backup && it.keep_ms.is_none_or(|ms| keep_ms < ms));
+        let others = jobs
+            .into_iter()
+            .filter(|it| it.kind == JobKind::Backup && it.archived && it.keep_ms.is_none_or(|ms| keep_ms < ms));
         others.map(|view| Self { names_this_place: view.place == place, view }).collect()
     }
 
@@ -97,6 +98,7 @@ mod tests {
             kind: JobKind::Backup,
             place: place.to_owned(),
             keep_ms,
+            archived: place != "by -f",
             protects_until_ms: 0,
             lag_ms: 0,
             runs_ms: runs_ms.to_vec(),
@@ -107,6 +109,7 @@ mod tests {
         assert_eq!(left(job("here", Some(75), &[30])), [20, 30, 50, 90], "20 may be from before its first report");
         assert_eq!(left(job("there", Some(75), &[30])), [30, 50, 90]);
         assert_eq!(left(job("here", None, &[30])), [30, 50, 90], "one by hand stays");
+        assert_eq!(left(job("by -f", None, &[30])), [50, 90]);
         assert_eq!(left(job("here", Some(10), &[30])), [50, 90], "that is this job");
     }
 }

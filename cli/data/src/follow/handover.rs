@@ -28,7 +28,7 @@ use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
-use super::replayer::Replayer;
+use super::replayer::{Ending, Replayer};
 use super::standby::{ClusterPair, StandbyError, apply_next_mark, apply_staged, name_standby};
 use crate::environment::{random_number, say, wall_ms};
 use crate::jobs::JobReporter;
@@ -79,7 +79,9 @@ impl Handover {
                 "finish their upgrades; or stop the writers, and run `steadfast cluster promote` at the standby",
             ));
         }
-        let has_begun = successor_in(&marker) == Some(standby_id);
+        // Of two cut-overs to different standbys, one may have left the marker, and the other the checkpoint.
+        let has_begun = successor_in(&marker)
+            .is_some_and(|it| of_source.as_ref().map_or(it == standby_id, |held| held.is_standby_of(standby_id)));
         match (of_source, of_standby) {
             (None, Some(seen)) if seen.is_standby_of(source_id) => {
                 // A source that is closed and has no checkpoint gives no marks.
@@ -99,7 +101,7 @@ impl Handover {
                 self.open_standby(&held, marker).await?;
                 self.finish(&held).await.map(|()| None)
             }
-            (Some(held), None) if has_begun && held.is_standby_of(standby_id) => {
+            (Some(held), None) if has_begun => {
                 if marker != self.standby.read_checkpoint(PROMOTION_CHECKPOINT).await.map_err(unasked)?.stored {
                     return Err(refusal(
                         "the standby has been promoted before it had the last mark; the source is closed, and may have writes that it lacks".to_owned(),
@@ -184,7 +186,7 @@ impl Handover {
             Some(_) | None => Err(LoadError::Superseded.into()),
         };
         let open = async {
-            let mut replayer = self.standby.take_to_end(true, check).await?.ok_or(LoadError::Superseded)?;
+            let mut replayer = self.standby.take_to_end(Ending::Handover, check).await?.ok_or(LoadError::Superseded)?;
             apply_staged(&mut replayer).await?;
             if !Mutant::SwitchSkipsLastMark.is_enabled() {
                 self.apply_mark(&mut replayer).await?;
@@ -230,7 +232,7 @@ fn refusal(what: String, advice: &str) -> CliError {
 fn interrupted(why: &dyn std::fmt::Display) -> CliError {
     CliError::Failed {
         what: format!("the cut-over was interrupted: {why}"),
-        state: "no write is lost, but both clusters may refuse writes".to_owned(),
+        state: "the source keeps all writes, and both clusters may refuse more".to_owned(),
         advice: "repeat the command; if one cluster is gone, `steadfast cluster promote --force` opens the other"
             .to_owned(),
         exit: Exit::OutcomeUnknown,

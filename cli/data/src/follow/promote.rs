@@ -12,7 +12,7 @@ use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 
 use super::handover::successor_in;
-use super::replayer::Replayer;
+use super::replayer::{Ending, Replayer, TAKING_OVER};
 use super::standby::apply_staged;
 use crate::environment::{build_client, say, wall_ms};
 use crate::load::cluster::{LoadError, TargetCluster};
@@ -40,13 +40,22 @@ pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Resu
             advice: "if an interrupted promotion has opened it, nothing is left to do; otherwise name a node of the standby with --endpoint".to_owned(),
         });
     }
+    let ending_holder = seen.as_ref().filter(|it| it.is_ending).map(|it| it.holder);
     let settled = if is_forced { None } else { settle(&client, &cluster, seen, globals.quiet).await? };
     // A refusal must leave the replicator running.
     let check = |checkpoint: Option<&Checkpoint>| {
+        if !is_forced && checkpoint.is_some_and(|it| it.is_ending && Some(it.holder) != ending_holder) {
+            return Err(CliError::Refused {
+                what: "another command has just begun to open the cluster".to_owned(),
+                advice:
+                    "if `steadfast cluster status` still shows it following once that has ended, repeat the command"
+                        .to_owned(),
+            });
+        }
         let is_settled = checkpoint.zip(settled.as_ref()).is_some_and(|(now, settled)| now.position == *settled);
         if is_forced || is_settled { Ok(()) } else { check_nothing_is_lost(checkpoint) }
     };
-    let (ended, last) = match cluster.take_to_end(true, check).await? {
+    let (ended, last) = match cluster.take_to_end(Ending::Promotion, check).await? {
         Some(mut replayer) => {
             let as_of_ms = finish_mark(&mut replayer, is_forced).await?;
             (replayer.end().await, Some((replayer.checkpoint.source, as_of_ms)))
@@ -77,6 +86,12 @@ async fn settle(
         return Err(CliError::Refused {
             what: format!("the cluster has begun to hand over to cluster {successor}, which may take writes already"),
             advice: "repeat the cut-over; if that cluster is gone, add --force".to_owned(),
+        });
+    }
+    if marker == TAKING_OVER {
+        return Err(CliError::Refused {
+            what: "a cut-over has closed the source, and has yet to bring its last writes".to_owned(),
+            advice: "let it end, or repeat it; if the source is gone, add --force".to_owned(),
         });
     }
     let Some(seen) = seen.filter(|it| it.as_of_ms.is_some()) else { return Ok(None) };

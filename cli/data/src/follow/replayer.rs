@@ -25,6 +25,18 @@ pub(super) const BEAT_INTERVAL: Duration = Duration::from_millis(250);
 const SILENCE: Duration = Duration::from_millis(1_500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The checkpoint of promotions, while a standby waits for the last mark of a handover.
+pub(super) const TAKING_OVER: &str = "taking over";
+
+/// How a following ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Ending {
+    /// From a Redis.
+    CutOver,
+    Promotion,
+    Handover,
+}
+
 /// The right to write the next checkpoint.
 #[derive(Debug)]
 pub(super) struct Replayer {
@@ -112,15 +124,19 @@ impl TargetCluster {
     /// `None`: there is no checkpoint.
     pub(super) async fn take_to_end(
         &self,
-        is_promotion: bool,
+        ending: Ending,
         check: impl Fn(Option<&Checkpoint>) -> Result<(), CliError>,
     ) -> Result<Option<Replayer>, CliError> {
         loop {
             let seen = self.checkpoint().await?;
             check(seen.as_ref())?;
             let Some(seen) = seen else { return Ok(None) };
-            let promoted_from = if is_promotion { seen.source.clone().into() } else { Bytes::new() };
-            let note = RedisCall::set_checkpoint(PROMOTION_CHECKPOINT, promoted_from, None);
+            let marker = match ending {
+                Ending::CutOver => Bytes::new(),
+                Ending::Promotion => seen.source.clone().into(),
+                Ending::Handover => TAKING_OVER.into(),
+            };
+            let note = RedisCall::set_checkpoint(PROMOTION_CHECKPOINT, marker, None);
             match Replayer::take(self.clone(), Some(&seen), Checkpoint { is_ending: true, ..seen.clone() }, vec![note])
                 .await
             {

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Seek};
 use std::path::Path;
 
+use steadfast_backup::checkpoint::RestoreIntent;
 use steadfast_backup::reader::BackupReader;
 use steadfast_cli::command::{CliError, decompress_if_gzip};
 use steadfast_client::api::units::parse_ms;
@@ -49,17 +50,17 @@ pub(super) fn parse_cluster(text: &str) -> Result<u32, &'static str> {
 
 /// Which of an archive's backups is meant.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ArchiveChoice {
+pub(super) struct ArchiveChoice<'a> {
     pub(super) at_ms: Option<u64>,
     pub(super) cluster: Option<u32>,
     /// Nothing will be written, so a doubtful choice only gets a warning.
     pub(super) is_check: bool,
-    /// The cluster and the instant of the restore that this one repeats.
-    pub(super) repeated: Option<(u32, u64)>,
+    /// The restore that this one repeats.
+    pub(super) repeated: Option<&'a RestoreIntent>,
 }
 
 /// Returns the backup that `place` has of an instant, or its latest. `None`: `place` is an ordinary file.
-pub(super) fn open(place: &Path, mut choice: ArchiveChoice, key: Option<&Path>) -> Result<Option<File>, CliError> {
+pub(super) fn open(place: &Path, mut choice: ArchiveChoice<'_>, key: Option<&Path>) -> Result<Option<File>, CliError> {
     check_place(place)?;
     let name = place.file_name().unwrap_or_default().to_string_lossy();
     let is_file = if is_in_s3(place) { name.ends_with(".backup") || name.ends_with(".age") } else { !place.is_dir() };
@@ -85,7 +86,11 @@ pub(super) fn open(place: &Path, mut choice: ArchiveChoice, key: Option<&Path>) 
     let is_here = |cluster| {
         choice.cluster.is_none_or(|it| it == cluster) && catalogue.files.iter().any(|it| it.cluster == Some(cluster))
     };
-    if let Some((cluster, at_ms)) = choice.repeated.filter(|(cluster, _)| is_here(*cluster)) {
+    if let Some(&RestoreIntent { cluster, taken_at_ms, asked_at_ms, .. }) =
+        choice.repeated.filter(|it| is_here(it.cluster))
+    {
+        // Another place may have a file that is nearer to the instant.
+        let at_ms = if catalogue.files.iter().any(|it| it.at_ms == taken_at_ms) { taken_at_ms } else { asked_at_ms };
         say(&format!(
             "repeating the earlier restore as of {}; for another instant, give --at its date",
             format_instant(at_ms)
@@ -94,7 +99,9 @@ pub(super) fn open(place: &Path, mut choice: ArchiveChoice, key: Option<&Path>) 
     }
     let own = files_of_one_cluster(place, &catalogue, choice)?;
     let mut backup = catalogue.open(&choose(place, &catalogue.files, &own, choice.at_ms)?).map_err(unusable)?;
-    if let ([first, .., last], None) = (&own[..], choice.at_ms)
+    // An heir's earlier instants are those of its ancestors.
+    let first = if choice.cluster.is_some() { own.first() } else { catalogue.files.first() };
+    if let (Some((first, last)), None) = (first.zip(own.last()).filter(|(first, last)| first != last), choice.at_ms)
         && !has_keys(&mut backup).map_err(unusable)?
     {
         let what = format!("the latest instant in {} has no keys, and there are earlier ones", place.display());
@@ -130,7 +137,7 @@ fn has_keys(backup: &mut File) -> io::Result<bool> {
 fn files_of_one_cluster(
     place: &Path,
     catalogue: &Catalogue,
-    choice: ArchiveChoice,
+    choice: ArchiveChoice<'_>,
 ) -> Result<Vec<ArchivedName>, CliError> {
     let files = &catalogue.files;
     let mut times = BTreeMap::new();

@@ -1,6 +1,6 @@
-//! The backups that a place has: the files of an archive, or else those of the packages' hourly job.
+//! The backups that a place has: the files of an archive, and those of the packages' hourly job.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
 
@@ -9,6 +9,7 @@ use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use super::compose::compose;
 use crate::archive::name::{ArchivedName, short_id};
 use crate::archive::{ALL_TIMES, Archive, chain, is_in_s3};
+use crate::environment::say;
 
 /// A backup's header is within so many bytes.
 const HEAD_BYTES: u64 = 256;
@@ -24,17 +25,25 @@ pub(super) struct Catalogue {
 impl Catalogue {
     pub(super) fn read(archive: Archive) -> io::Result<Self> {
         let (mut files, mut real_names) = (archive.names(ALL_TIMES)?, BTreeMap::new());
-        if files.is_empty() && !is_in_s3(archive.place()) {
+        let is_of_hourly_job = |name: &String| name.ends_with("Z.backup") && ArchivedName::parse(name).is_none();
+        let clusters = BTreeSet::from_iter(files.iter().map(|it| it.cluster));
+        if !is_in_s3(archive.place()) {
             for entry in archive.place().read_dir()? {
-                let Some(name) = entry?.file_name().into_string().ok().filter(|it| it.ends_with("Z.backup")) else {
+                let Some(name) = entry?.file_name().into_string().ok().filter(is_of_hourly_job) else {
                     continue;
                 };
                 let (mut head, mut reader) = (Vec::new(), BackupReader::for_storing());
-                File::open(archive.place().join(&name))?.take(HEAD_BYTES).read_to_end(&mut head)?;
-                if reader.feed(&head).is_ok() && 0 < reader.seen().header.taken_at.0 {
+                let read = File::open(archive.place().join(&name))
+                    .and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
+                if let Err(error) = read.and_then(|_| reader.feed(&head)) {
+                    say(&format!("warning: {name:?} is passed over: {error}"));
+                } else if 0 < reader.seen().header.taken_at.0 {
                     let file = ArchivedName::of(reader.seen(), false);
-                    files.push(file);
-                    real_names.insert(file.to_string(), name);
+                    // Such a file of another cluster is no reason to doubt an archive.
+                    if (clusters.is_empty() || clusters.contains(&file.cluster)) && !files.contains(&file) {
+                        files.push(file);
+                        real_names.insert(file.to_string(), name);
+                    }
                 }
             }
             files.sort_by_key(|it| it.at_ms);

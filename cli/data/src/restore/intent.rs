@@ -21,6 +21,9 @@ pub(super) struct RestoreWish {
     pub(super) part: Option<(Option<u8>, Vec<u8>)>,
     /// As in [`RestoreIntent`].
     pub(super) ago_ms: Option<u64>,
+    pub(super) at_ms: Option<u64>,
+    /// The restore that this one repeats.
+    pub(super) earlier: Option<RestoreIntent>,
 }
 
 /// Returns the error of a restore that has changed nothing yet.
@@ -61,7 +64,7 @@ impl RestoreWish {
         let meant_ms = now_ms.saturating_sub(ago_ms);
         if earlier.has_ended {
             // Its success may not have been reported. Nobody wants the time between a mistake and its repair.
-            return Ok(Some(earlier).filter(|it| meant_ms < it.written_at_ms && 0 < ago_ms));
+            return Ok(Some(earlier).filter(|it| Some(meant_ms) < it.first_ended_at_ms && 0 < ago_ms));
         }
         if self.part.is_none() || now_ms.saturating_sub(earlier.written_at_ms) <= REPEAT_MS_MAX {
             return Ok(Some(earlier));
@@ -85,13 +88,16 @@ impl RestoreWish {
         backup: &BackupHeader,
         has_ended: bool,
     ) -> Result<(), LoadError> {
+        let (earlier, now_ms) = (self.earlier.as_ref().filter(|it| it.cluster == short_id(backup.cluster)), wall_ms());
         let intent = RestoreIntent {
             part: self.part.clone(),
             cluster: short_id(backup.cluster),
             taken_at_ms: backup.taken_at.0,
             ago_ms: self.ago_ms,
-            written_at_ms: wall_ms(),
+            asked_at_ms: earlier.map(|it| it.asked_at_ms).or(self.at_ms).unwrap_or(backup.taken_at.0),
+            written_at_ms: now_ms,
             has_ended,
+            first_ended_at_ms: earlier.and_then(|it| it.first_ended_at_ms).or(has_ended.then_some(now_ms)),
         };
         let intent = serde_json::to_vec(&intent).expect("numbers become JSON");
         cluster.overwrite(sender, self.checkpoint(), intent.into()).await
@@ -105,16 +111,18 @@ mod tests {
     #[test]
     fn the_same_words_mean_the_same_instant_until_they_may_be_about_another_mistake() {
         let part = Some((Some(3), Vec::new()));
-        let pins = |ago_ms, has_ended, minutes_later: u64| {
+        let pins = |ago_ms, has_ended: bool, minutes_later: u64| {
             let earlier = RestoreIntent {
                 part: part.clone(),
                 cluster: 1,
                 taken_at_ms: 5,
                 ago_ms: Some(600_000),
+                asked_at_ms: 6,
                 written_at_ms: 1_000_000,
+                first_ended_at_ms: has_ended.then_some(1_000_000),
                 has_ended,
             };
-            let wish = RestoreWish { part: part.clone(), ago_ms };
+            let wish = RestoreWish { part: part.clone(), ago_ms, at_ms: None, earlier: None };
             wish.if_repeat_of(earlier, 1_000_000 + 60_000 * minutes_later).map(|it| it.is_some()).ok()
         };
         assert_eq!([1, 60, 61].map(|minutes| pins(Some(600_000), false, minutes)), [Some(true), Some(true), None]);

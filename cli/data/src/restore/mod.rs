@@ -146,11 +146,15 @@ impl RestoreFlags {
 
     fn wish(&self, place: &Path, part: Option<(Option<u8>, Vec<u8>)>) -> RestoreWish {
         let is_archive = place.is_dir() || is_in_s3(place);
-        RestoreWish { part, ago_ms: self.at.map_or(Some(0), |it| it.ago_ms).filter(|_| is_archive) }
+        RestoreWish {
+            part,
+            ago_ms: self.at.map_or(Some(0), |it| it.ago_ms).filter(|_| is_archive),
+            at_ms: self.at.map(|it| it.at_ms),
+            earlier: None,
+        }
     }
 
-    fn open(&self, place: &Path, earlier: Option<RestoreIntent>) -> Result<BackupInput, CliError> {
-        let repeated = earlier.map(|it| (it.cluster, it.taken_at_ms));
+    fn open(&self, place: &Path, repeated: Option<&RestoreIntent>) -> Result<BackupInput, CliError> {
         let choice =
             ArchiveChoice { at_ms: self.at.map(|it| it.at_ms), cluster: self.cluster, is_check: self.check, repeated };
         let archived = archived::open(place, choice, self.key.as_deref())?.map(BackupInput);
@@ -163,10 +167,11 @@ impl RestoreFlags {
         if !self.check {
             partial::check_takes_writes(&client).await?;
         }
-        let wish = self.wish(file, Some((self.database, prefix.clone())));
-        let earlier = wish.find_earlier(&TargetCluster::new(client.clone())).await?;
+        let mut wish = self.wish(file, Some((self.database, prefix.clone())));
+        wish.earlier = wish.find_earlier(&TargetCluster::new(client.clone())).await?;
         let selection = KeySelection { db: self.database, prefix, if_absent: self.if_absent };
-        let input = self.open(file, earlier)?.make_repeatable().map_err(|error| unreadable(file, &error))?;
+        let input =
+            self.open(file, wish.earlier.as_ref())?.make_repeatable().map_err(|error| unreadable(file, &error))?;
         let partial = PartialRestore::plan(&client, &selection, &input).await.map_err(|error| match error {
             PartialRestoreError::File(error) => unreadable(file, &error),
             PartialRestoreError::Load(error) => intent::unasked(error),
@@ -215,12 +220,12 @@ impl RestoreFlags {
 
     async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
         let client = build_client(globals)?;
-        let wish = self.wish(file, None);
+        let mut wish = self.wish(file, None);
         // A cluster that cannot be asked is reported below, after a file that cannot be read.
         let is_repeat = wish.ago_ms.is_some()
             && client.warnings().await.is_ok_and(|all| all.iter().any(|it| it.code == "restore-unfinished"));
-        let earlier = if is_repeat { wish.find_earlier(&TargetCluster::new(client.clone())).await? } else { None };
-        let input = self.open(file, earlier)?.make_repeatable().map_err(|it| unreadable(file, &it))?;
+        wish.earlier = if is_repeat { wish.find_earlier(&TargetCluster::new(client.clone())).await? } else { None };
+        let input = self.open(file, wish.earlier.as_ref())?.make_repeatable().map_err(|it| unreadable(file, &it))?;
         let analysed = input.read_from_start().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
         let analysed = analysed.map_err(|error| unreadable(file, &error))?;
         let mut target = client.check_restore(&analysed.request).await.map_err(not_started)?;

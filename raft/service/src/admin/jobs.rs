@@ -16,7 +16,11 @@ use super::AdminHandle;
 /// No job is overdue sooner: a stream sets a mark at least every 30 s, and reports every 15 s.
 const LAG_MS_MIN: u64 = 60_000;
 /// Backups that follow each other more quickly come from a loop, not from a schedule.
-const INTERVAL_MS_MIN: u64 = 10_000;
+const INTERVAL_MS_MIN: u64 = 50_000;
+/// A retention is seldom typed by hand.
+const INTERVAL_MS_MIN_WITH_RETENTION: u64 = 10_000;
+/// Until it has shown its schedule, a backup with a retention may take half of that, and at least this.
+const UNSCHEDULED_LAG_MS_MIN: u64 = 25 * 3_600_000;
 /// Two intervals are alike if they differ by less than this part.
 const LIKENESS_DIVISOR: u64 = 8;
 /// No clock of a cluster is that far ahead. A later instant would hide all of the job's next ones.
@@ -34,9 +38,11 @@ pub struct JobStatus {
 
 impl JobStatus {
     fn of(id: u64, record: &JobRecord, now_ms: u64) -> Self {
-        let interval_ms = scheduled_interval_ms(&record.runs);
+        let interval_ms = scheduled_interval_ms(record);
         let lag_ms_max = match record.job.kind {
-            JobKind::Backup => interval_ms.map(|ms| ms.saturating_mul(2).max(LAG_MS_MIN)),
+            JobKind::Backup => interval_ms
+                .map(|ms| ms.saturating_mul(2).max(LAG_MS_MIN))
+                .or(record.job.keep_ms.map(|ms| UNSCHEDULED_LAG_MS_MIN.max(ms / 2))),
             JobKind::Stream | JobKind::Standby => Some(LAG_MS_MIN),
         };
         let lag_ms = now_ms.saturating_sub(record.protects_until.0);
@@ -46,12 +52,18 @@ impl JobStatus {
 
 /// Returns the longest time between two runs that has recurred, provided that at least half of those times have. So a
 /// schedule may pause at weekends, while neither an outage nor a backup by hand changes it.
-fn scheduled_interval_ms(runs: &[LogTime]) -> Option<u64> {
-    let gaps = runs.windows(2).map(|pair| pair[1].0.saturating_sub(pair[0].0));
-    let gaps: Vec<_> = gaps.filter(|ms| INTERVAL_MS_MIN <= *ms).collect();
+fn scheduled_interval_ms(record: &JobRecord) -> Option<u64> {
+    let interval_ms_min = if record.job.keep_ms.is_some() { INTERVAL_MS_MIN_WITH_RETENTION } else { INTERVAL_MS_MIN };
+    let gaps = record.runs.windows(2).map(|pair| pair[1].0.saturating_sub(pair[0].0));
+    let gaps = Vec::from_iter(gaps.filter(|ms| interval_ms_min <= *ms));
+    let usual = recurring(&gaps);
+    let longest = usual.iter().copied().max().filter(|_| gaps.len() <= 2 * usual.len())?;
+    Some(recurring(&record.pauses_ms).into_iter().fold(longest, u64::max))
+}
+
+fn recurring(gaps: &[u64]) -> Vec<u64> {
     let has_recurred = |gap: &u64| 1 < gaps.iter().filter(|it| it.abs_diff(*gap) < gap / LIKENESS_DIVISOR).count();
-    let recurring: Vec<_> = gaps.iter().copied().filter(has_recurred).collect();
-    recurring.iter().copied().max().filter(|_| gaps.len() <= 2 * recurring.len())
+    gaps.iter().copied().filter(has_recurred).collect()
 }
 
 impl<'a> AdminHandle<'a> {
@@ -101,12 +113,23 @@ impl<'a> AdminHandle<'a> {
 
 #[cfg(test)]
 mod tests {
+    use steadfast_state::entry::jobs::JobTable;
+
     use super::*;
 
     const HOUR_MS: u64 = 3_600_000;
 
+    fn record_of(kind: JobKind, keep_ms: Option<u64>, runs_ms: impl IntoIterator<Item = u64>) -> JobRecord {
+        let (job, mut table) = (Job { kind, place: String::new(), keep_ms, is_archived: true }, JobTable::default());
+        for at in runs_ms.into_iter().map(LogTime) {
+            table.record(&JobReport { job: job.clone(), taken_at: at, protects_until: at }, 1);
+        }
+        table.by_id()[&1].clone()
+    }
+
     fn interval_in_hours(hours: &[u64]) -> Option<u64> {
-        scheduled_interval_ms(&Vec::from_iter(hours.iter().map(|it| LogTime(it * HOUR_MS)))).map(|ms| ms / HOUR_MS)
+        scheduled_interval_ms(&record_of(JobKind::Backup, None, hours.iter().map(|it| it * HOUR_MS)))
+            .map(|ms| ms / HOUR_MS)
     }
 
     #[test]
@@ -117,19 +140,20 @@ mod tests {
         assert_eq!(interval_in_hours(&[0, 1, 2, 50, 51]), Some(1), "the job has had an outage");
         assert_eq!(interval_in_hours(&[0, 72, 96, 120, 144, 168, 240]), Some(72), "it pauses at weekends");
         assert_eq!(interval_in_hours(&[0, 1, 8, 9, 40, 300]), None, "all were taken by hand");
-        assert_eq!(scheduled_interval_ms(&[0, 500, 1_000, 1_500].map(LogTime)), None);
+        assert_eq!(scheduled_interval_ms(&record_of(JobKind::Backup, None, [0, 11_000, 22_000, 33_000])), None);
+        let office_hours = (0..3 * 96).filter(|quarter| quarter % 96 <= 40).map(|quarter| quarter * HOUR_MS / 4);
+        assert_eq!(scheduled_interval_ms(&record_of(JobKind::Backup, None, office_hours)), Some(14 * HOUR_MS));
     }
 
     #[test]
     fn a_job_is_overdue_once_it_has_missed_two_backups_or_a_minute_of_marks() {
         let is_overdue = |kind, hours: &[u64], lag_ms| {
-            let runs = Vec::from_iter(hours.iter().map(|it| LogTime(it * HOUR_MS)));
-            let job = Job { kind, place: String::new(), keep_ms: None };
-            let record = JobRecord { job, protects_until: runs[runs.len() - 1], runs };
+            let record = record_of(kind, None, hours.iter().map(|it| it * HOUR_MS));
             JobStatus::of(1, &record, record.protects_until.0 + lag_ms).is_overdue
         };
         assert_eq!([0, 1].map(|ms| is_overdue(JobKind::Stream, &[1], LAG_MS_MIN + ms)), [false, true]);
         assert_eq!([0, 1].map(|ms| is_overdue(JobKind::Backup, &[1, 2, 3], 2 * HOUR_MS + ms)), [false, true]);
         assert!(!is_overdue(JobKind::Backup, &[1], 1_000 * HOUR_MS));
+        assert!(JobStatus::of(1, &record_of(JobKind::Backup, Some(96 * HOUR_MS), [0]), 49 * HOUR_MS).is_overdue);
     }
 }

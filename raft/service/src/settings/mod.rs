@@ -11,7 +11,9 @@ use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::types::ShardId;
 use steadfast_codec::{Feature, limits};
 use steadfast_lua::library;
-use steadfast_raft::node::api::{ForwardingMode, NodeReport, RequestError, RequestRefusal, UnknownOutcomeCause};
+use steadfast_raft::node::api::{
+    ForwardingMode, NodeReport, ReadConsistency, RequestError, RequestRefusal, UnknownOutcomeCause,
+};
 use steadfast_raft::node::context::RoutingTable;
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
@@ -19,11 +21,13 @@ use steadfast_raft::routing::read::ClusterMapVersionRequest;
 use steadfast_raft::routing::write::ShardAdminCommandRequest;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::access::UserDirectory;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::library::{FunctionLibraries, FunctionLibrary};
-use steadfast_state::entry::meta::MetaCommand;
+use steadfast_state::entry::meta::{MetaCommand, RestoreRefusal};
 use steadfast_state::entry::namespace::{NamespaceError, NamespaceTable};
 use steadfast_state::failure::Failure;
+use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep};
 
@@ -188,6 +192,9 @@ impl<'a> SettingsHandle<'a> {
     ) -> Result<bool, RequestError> {
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         let restore_attempt = self.node.modifiers.as_ref().and_then(|it| it.restore_attempt);
+        if restore_attempt.is_none() && !matches!(command, MetaCommand::RetireJob(_)) {
+            Box::pin(self.check_not_handed_over(deadline)).await?;
+        }
         let command = match restore_attempt {
             Some(attempt) => MetaCommand::ByRestore { attempt, command: command.into() },
             None => command,
@@ -198,6 +205,21 @@ impl<'a> SettingsHandle<'a> {
             self.wait_for_map_propagation(deadline).await;
         }
         Ok(changed)
+    }
+
+    /// A cluster that follows takes settings, to prepare for its clients. But one that has handed over still has clients
+    /// that do not know of that, and would lose what they set.
+    async fn check_not_handed_over(self, deadline: Instant) -> Result<(), RequestError> {
+        if !self.inner.ctx.with_cluster_map(ClusterMap::restore_fence).is_following() {
+            return Ok(());
+        }
+        let (node, mut calls) = (self.node.with_full_rights(), vec![RedisCall::get_checkpoint(PROMOTION_CHECKPOINT)]);
+        match &node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body[..] {
+            [RedisReply::Bytes(marker)] if !marker.is_empty() => {
+                Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Following)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Waits briefly until all reachable nodes report a cluster map as new as this node's.

@@ -9,6 +9,8 @@ pub const JOBS_MAX: usize = 64;
 pub const PLACE_BYTES_MAX: usize = 512;
 /// How many of its last backups a job remembers: a month of daily ones.
 pub const RUNS_MAX: usize = 32;
+/// The nights and weekends of three weeks.
+const PAUSES_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobKind {
@@ -24,6 +26,8 @@ pub struct Job {
     pub place: String,
     /// For how long the job keeps its files. `None`: it removes none.
     pub keep_ms: Option<u64>,
+    /// Whether it names its files by their instants, so that another job's retention can meet them.
+    pub is_archived: bool,
 }
 
 /// Says that a job has stored a backup or a mark.
@@ -42,6 +46,8 @@ pub struct JobRecord {
     pub protects_until: LogTime,
     /// The instants of the job's last backups, or of its last mark, ascending.
     pub runs: Vec<LogTime>,
+    /// The last unusually long times between two backups, such as nights and weekends, of which `runs` has too few.
+    pub pauses_ms: Vec<u64>,
 }
 
 /// The jobs by their ids, which are the versions of the cluster map that added them.
@@ -49,9 +55,9 @@ pub struct JobRecord {
 pub struct JobTable(BTreeMap<u64, JobRecord>);
 
 layout!(enum JobKind, "kind of job" { 1 => Backup, 2 => Stream, 3 => Standby });
-layout!(struct Job { kind, place, keep_ms });
+layout!(struct Job { kind, place, keep_ms, is_archived });
 layout!(struct JobReport { job, taken_at, protects_until });
-layout!(struct JobRecord { job, protects_until, runs });
+layout!(struct JobRecord { job, protects_until, runs, pauses_ms });
 layout!(struct JobTable { 0 });
 
 impl JobKind {
@@ -67,8 +73,7 @@ impl JobKind {
 impl Job {
     /// Backups with different retentions may share a place. A place has only one stream.
     fn is_same(&self, other: &Self) -> bool {
-        (self.kind, &self.place) == (other.kind, &other.place)
-            && (self.kind != JobKind::Backup || self.keep_ms == other.keep_ms)
+        (self.kind, &self.place) == (other.kind, &other.place) && (self.kind != JobKind::Backup || self == other)
     }
 }
 
@@ -85,7 +90,7 @@ impl JobTable {
     /// mostly taken by hand.
     fn most_dispensable(&self) -> Option<u64> {
         let by_hand = self.0.iter().filter(|(_, it)| it.job.kind == JobKind::Backup && it.job.keep_ms.is_none());
-        by_hand.min_by_key(|(_, it)| (it.runs.len(), it.protects_until)).map(|(id, _)| *id)
+        by_hand.min_by_key(|(_, it)| (it.job.is_archived, it.runs.len(), it.protects_until)).map(|(id, _)| *id)
     }
 
     pub(crate) fn is_changed_by(&self, report: &JobReport) -> bool {
@@ -96,7 +101,7 @@ impl JobTable {
     }
 
     /// Applies a report that changes the table. A new job gets `new_id`.
-    pub(crate) fn record(&mut self, report: &JobReport, new_id: u64) {
+    pub fn record(&mut self, report: &JobReport, new_id: u64) {
         let known = self.find(&report.job).map(|(id, _)| id);
         if known.is_none()
             && JOBS_MAX <= self.0.len()
@@ -104,11 +109,17 @@ impl JobTable {
         {
             self.0.remove(&id);
         }
-        let mut runs = known.and_then(|id| self.0.remove(&id)).map(|it| it.runs).unwrap_or_default();
+        let (mut runs, mut pauses_ms) =
+            known.and_then(|id| self.0.remove(&id)).map(|it| (it.runs, it.pauses_ms)).unwrap_or_default();
+        if let [.., before, last] = runs[..] {
+            let gap_ms = report.taken_at.0.saturating_sub(last.0);
+            pauses_ms.extend((last.0.saturating_sub(before.0) < gap_ms / 2).then_some(gap_ms));
+            pauses_ms.drain(..pauses_ms.len().saturating_sub(PAUSES_MAX));
+        }
         runs.push(report.taken_at);
         let kept = if report.job.kind == JobKind::Backup { RUNS_MAX } else { 1 };
         runs.drain(..runs.len().saturating_sub(kept));
-        let record = JobRecord { job: report.job.clone(), protects_until: report.protects_until, runs };
+        let record = JobRecord { job: report.job.clone(), protects_until: report.protects_until, runs, pauses_ms };
         self.0.insert(known.unwrap_or(new_id), record);
     }
 
@@ -122,7 +133,7 @@ mod tests {
     use super::*;
 
     fn report(kind: JobKind, place: &str, keep_ms: Option<u64>, at_ms: u64) -> JobReport {
-        let job = Job { kind, place: place.to_owned(), keep_ms };
+        let job = Job { kind, place: place.to_owned(), keep_ms, is_archived: place == "/archive" };
         JobReport { job, taken_at: LogTime(at_ms), protects_until: LogTime(at_ms) }
     }
 
@@ -144,9 +155,10 @@ mod tests {
         let mut table = JobTable::default();
         table.record(&report(JobKind::Stream, "/stream", None, 1), 1);
         table.record(&report(JobKind::Backup, "/kept", Some(9), 2), 2);
+        table.record(&report(JobKind::Backup, "/archive", None, 1), 0);
         (3..99).for_each(|at_ms| table.record(&report(JobKind::Backup, "/hourly", None, at_ms), 3));
         (100..300).for_each(|at_ms| table.record(&report(JobKind::Backup, &at_ms.to_string(), None, at_ms), at_ms));
-        assert_eq!(Vec::from_iter(table.by_id().keys().copied().take(4)), [1, 2, 3, 239]);
+        assert_eq!(Vec::from_iter(table.by_id().keys().copied().take(5)), [0, 1, 2, 3, 240]);
         assert_eq!((table.by_id().len(), table.by_id()[&3].runs.len()), (JOBS_MAX, RUNS_MAX));
     }
 }

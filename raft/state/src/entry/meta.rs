@@ -220,8 +220,8 @@ pub enum RestoreRefusal {
     #[error("another restore has taken this one's place, or it was abandoned")]
     Superseded,
     #[error(
-        "the cluster takes no writes while it follows another store; `steadfast follow URL --cut-over` or `steadfast \
-         cluster promote` ends that"
+        "the cluster takes no writes while it follows another store; write to that one, which `steadfast cluster \
+         status` names"
     )]
     Following,
 }

@@ -430,10 +430,10 @@ fn the_latest_notification_setting_is_in_snapshots() {
 #[test]
 fn jobs_are_in_snapshots_until_they_are_retired() {
     let report = |kind, at_ms| {
-        let job = Job { kind, place: "/b".to_owned(), keep_ms: Some(7) };
+        let job = Job { kind, place: "/b".to_owned(), keep_ms: Some(7), is_archived: true };
         MetaCommand::JobReported(JobReport { job, taken_at: LogTime(at_ms), protects_until: LogTime(at_ms - 1) })
     };
-    let expected = "1e 02 0002 2f62 01 0000000000000007 0000000000000009 0000000000000008";
+    let expected = "1e 02 0002 2f62 01 0000000000000007 01 0000000000000009 0000000000000008";
     assert_eq!(report(JobKind::Stream, 9).to_bytes(), unhex(expected));
     assert_eq!(MetaCommand::RetireJob(3).to_bytes(), unhex("1f 0000000000000003"));
     let release = MetaCommand::Release(ReleaseVersion::V0_6);
@@ -443,7 +443,8 @@ fn jobs_are_in_snapshots_until_they_are_retired() {
     state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
     state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
     let loaded = loader.finish().unwrap();
-    let expected = "0001 0000000000000002 02 0002 2f62 01 0000000000000007 0000000000000008 0001 0000000000000009";
+    let expected =
+        "0001 0000000000000002 02 0002 2f62 01 0000000000000007 01 0000000000000008 0001 0000000000000009 0000";
     assert_eq!(loaded.cluster_map().jobs().to_bytes(), unhex(expected));
     assert_eq!(loaded.cluster_map().last_backup_at(), Some(LogTime(8)), "a standby is no backup");
 }

@@ -49,7 +49,7 @@ pub(crate) enum AclUserEdit {
     ClearPasswords,
     /// Takes everything away: secrets, roles and rights.
     Reset,
-    /// `Reset`, unless the user has roles or tokens: it is then somebody else than Redis's user of that name.
+    /// `Reset`, unless the user has roles, tokens or all rights: it is then somebody else than Redis's user of that name.
     ResetForImport,
     /// Changes what the user is granted besides its roles.
     EditGrant(Box<dyn Fn(&mut RolePermissions) + Send + Sync>),
@@ -182,8 +182,10 @@ impl Authenticator {
                     return Err(AclChangeError::Invalid(why.to_owned()));
                 }
             }
-            AclUserEdit::ResetForImport if !user.roles.is_empty() || !user.tokens.is_empty() => {
-                let why = "the cluster has a user of this name with roles or tokens; delete it first";
+            AclUserEdit::ResetForImport
+                if !user.roles.is_empty() || !user.tokens.is_empty() || user.direct_grant.is_admin =>
+            {
+                let why = "the cluster has a user of this name with roles, tokens or all rights; delete it first";
                 return Err(AclChangeError::InUse(why.to_owned()));
             }
             AclUserEdit::ClearPasswords => user.passwords.clear(),

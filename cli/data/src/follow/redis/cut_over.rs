@@ -36,6 +36,7 @@ use super::control::{FENCE_SETTING, Pause, SourceServer, WITHOUT_CUT_OVER};
 use super::session::replace_libraries;
 use super::source::{Info, Master, RedisSource};
 use crate::environment::say;
+use crate::follow::replayer::Ending;
 use crate::load::cluster::TargetCluster;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -325,7 +326,7 @@ impl CutOver {
         // The pause may have ended before that, or another server have become a master.
         self.check_masters_are(masters)?;
         self.catch_up(masters, Instant::now() + PAUSE_MAX)?;
-        let take = self.cluster.take_to_end(false, check_is_whole);
+        let take = self.cluster.take_to_end(Ending::CutOver, check_is_whole);
         self.runtime.block_on(take).map_err(|error| io::Error::other(error.to_string()))?;
         self.runtime.block_on(self.cluster.end(0)).map_err(io::Error::other)
     }

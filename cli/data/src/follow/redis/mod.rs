@@ -118,7 +118,7 @@ impl FollowFlags {
         }
         let unreachable = |error: std::io::Error| {
             let advice = if error.kind() == std::io::ErrorKind::PermissionDenied {
-                format!("check the login, whose user needs {RIGHTS}")
+                format!("give the password in REDISCLI_AUTH or in the URL, of a user that has {RIGHTS}")
             } else if let Some(advice) = certificate_advice(&error) {
                 advice.to_owned()
             } else {

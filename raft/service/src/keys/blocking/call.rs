@@ -25,7 +25,9 @@ use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::failure::Failure;
+use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::probes::{HINT, run_probes};
@@ -51,6 +53,8 @@ pub struct BlockingCall {
     deadline: Option<Instant>,
     /// Whether the call's keys were seen empty since it arrived, which makes nil a correct reply.
     saw_nothing: bool,
+    /// Whether the call is a pop, and began while the cluster took writes.
+    ends_if_closed: bool,
     execution_time: Duration,
 }
 
@@ -61,12 +65,25 @@ pub enum WakeReason {
     Key(Bytes),
     /// The call's timeout has passed.
     Timeout,
+    /// The cluster has become a standby, so the client must turn to another.
+    Closed,
 }
 
 impl BlockingCall {
     /// Prepares a call, with what [`RedisCall::blocking_spec`] has returned for it.
     pub fn new(queues: Arc<BlockedClientQueues>, node: Node, call: RedisCall, wait: BlockingSpec) -> Self {
-        Self { queues, node, call, wait, deadline: None, saw_nothing: false, execution_time: Duration::ZERO }
+        let ends_if_closed =
+            call.is_write() && !node.inner.ctx.with_cluster_map(ClusterMap::restore_fence).is_following();
+        Self {
+            queues,
+            node,
+            call,
+            wait,
+            deadline: None,
+            saw_nothing: false,
+            ends_if_closed,
+            execution_time: Duration::ZERO,
+        }
     }
 
     /// Returns the Redis call that waits.
@@ -121,11 +138,11 @@ impl BlockingCall {
                     None => pending().await,
                 }
             };
-            tokio::select! {
-                biased;
-                key = place.wait_for_turn() => WakeReason::Key(key),
-                () = timeout => WakeReason::Timeout,
-            }
+            let mut tables = self.node.inner.ctx.watch_routing_table();
+            let closed = async { tables.wait_for(|it| it.cluster_map().restore_fence().is_following()).await.is_ok() };
+            tokio::select! { biased; key = place.wait_for_turn() => WakeReason::Key(key), () = timeout => WakeReason::Timeout,
+            true = closed, if self.ends_if_closed => WakeReason::Closed,
+                        }
         })
     }
 
@@ -139,6 +156,7 @@ impl BlockingCall {
         Box::pin(async move {
             let key = match turn {
                 WakeReason::Key(key) => key,
+                WakeReason::Closed => return Ok(Some(RedisReply::Failed(RestoreRefusal::Following.into()))),
                 WakeReason::Timeout if self.saw_nothing => return Ok(Some(RedisReply::Nil)),
                 // Other clients always came first, or the checks failed.
                 WakeReason::Timeout => return Ok(self.try_pop(self.call.clone()).await?.or(Some(RedisReply::Nil))),

@@ -24,7 +24,8 @@
 //!   | reshards u16                   operation u64 | phase u8 | since u64 | parents u16 | record ... | children, likewise
 //!   in version 11:
 //!   option node groups | notify-keyspace-events: version u64 | letters text
-//!   | jobs u16                       id u64 | kind u8 | place text | option keep u64 | protects until u64 | runs u16 | u64 ...
+//!   | jobs u16                       id u64 | kind u8 | place text | option keep u64 | is archived u8
+//!                                    | protects until u64 | runs u16 | u64 ... | pauses u16 | u64 ...
 //!   | option recovered from u128
 //!
 //!   addresses, records, change, request, users, libraries, namespaces, node groups: as in entries

@@ -28,7 +28,7 @@ pub(in crate::http) async fn report_job(
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let (JobReportRequest { kind, place, keep_ms, taken_at_ms }, deadline) =
+    let (JobReportRequest { kind, place, keep_ms, archived, taken_at_ms }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
     if PLACE_BYTES_MAX < place.len() || place.contains(char::is_control) {
         let detail = format!("a place has at most {PLACE_BYTES_MAX} bytes, and no control characters");
@@ -39,7 +39,11 @@ pub(in crate::http) async fn report_job(
         wire::JobKind::Stream => JobKind::Stream,
         wire::JobKind::Standby => JobKind::Standby,
     };
-    let recorded = app.node.admin().report_job(Job { kind, place, keep_ms }, LogTime(taken_at_ms), deadline).await;
+    let recorded = app
+        .node
+        .admin()
+        .report_job(Job { kind, place, keep_ms, is_archived: archived }, LogTime(taken_at_ms), deadline)
+        .await;
     let id = recorded.map_err(|it| request_error_to_problem(&it, RequestKind::Write, &app.node.status().cluster()))?;
     if id.is_none() {
         let detail = format!("the cluster has {JOBS_MAX} jobs, and takes no more");
@@ -73,6 +77,7 @@ pub(super) fn jobs_to_wire(node: &Node) -> JobsView {
         },
         place: record.job.place,
         keep_ms: record.job.keep_ms,
+        archived: record.job.is_archived,
         protects_until_ms: record.protects_until.0,
         lag_ms,
         runs_ms: record.runs.iter().map(|at| at.0).collect(),

@@ -90,6 +90,10 @@ pub(in crate::http) async fn handle_import_user(
     let (AclRulesRequest { rules }, deadline) =
         read.map_err(|it| setting::without_quotes(it, "it takes one field: rules, a list of strings"))?;
     let rules = Vec::from_iter(rules.into_iter().map(Bytes::from));
+    if let Some(at) = rules.iter().position(|rule| rule.eq_ignore_ascii_case(b"+@admin")) {
+        let why = format!("Error in ACL SETUSER modifier {}: it would grant all keys and commands here", at + 1);
+        return Err(acl_error_to_problem(app, &AclChangeError::Invalid(why)));
+    }
     let mut edits = parse_acl_rules(&rules).map_err(|error| acl_error_to_problem(app, &error))?;
     edits.insert(0, AclUserEdit::ResetForImport);
     let changed =

@@ -201,10 +201,21 @@ async fn set_user(
     let (port, name, rules) = (&session.port, &args[0], &args[1..]);
     let edits = parse_rules(table, rules).map_err(|error| edit_error_to_failure(&error))?;
     let name = &*String::from_utf8_lossy(name);
+    if name == DEFAULT_USER {
+        check_demands_logins(port)?;
+    }
     let edit = AclChange::SetUser { name, starts_enabled: false, edits };
     let deadline = port.deadline();
     let edited = port.authenticator.change_acl(&session.login.node, &edit, deadline).await;
     edited.map(|_| RedisReply::Done).map_err(|error| edit_error_to_failure(&error))
+}
+
+/// In Redis, a change of `default` closes the server to clients without a login. Here it would only seem to.
+fn check_demands_logins(port: &RedisPortState) -> Result<(), Failure> {
+    if port.node.token().is_set() {
+        return Ok(());
+    }
+    Err("the user `default` protects nothing while the nodes have no --token-file".into())
 }
 
 pub(super) fn parse_rules(table: ConnectionCommandTable, rules: &[Bytes]) -> Result<Vec<AclUserEdit>, AclChangeError> {
@@ -229,6 +240,9 @@ pub(super) async fn require_password(
         false if password.is_empty() => return Ok(()),
         false => &["on", "allkeys", "allchannels", "allcommands"],
     };
+    if !password.is_empty() {
+        check_demands_logins(port)?;
+    }
     let mut edits =
         parse_rules(table, &Vec::from_iter(rules.iter().copied().map(Bytes::from))).expect("they are valid");
     edits.extend((!password.is_empty()).then(|| AclUserEdit::AddPassword(password.clone())));

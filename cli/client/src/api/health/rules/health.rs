@@ -131,8 +131,8 @@ pub(super) const HEALTH: Check = Check {
             when: "the cluster is a [standby](operate/standby.md), or \
                    [follows a Redis](migrate/redis.md#follow-and-cut-over)",
             what: "the cluster follows {source}, and takes no writes; {lag}",
-            fix: "if it falls behind, check that its stream or replicator runs. `steadfast follow URL --cut-over` ends a \
-                  move from Redis, and `steadfast cluster promote` opens a standby",
+            fix: "if it falls behind, check that its stream or replicator runs. That command with --cut-over opens this \
+                  cluster without a loss; if the source is gone, `steadfast cluster promote` does",
             examine: |facts| {
                 let evidence = |source: &FollowedSource| {
                     let lag = |ms| format!("it has all changes until {}", format_time_ago(Some(ms)));

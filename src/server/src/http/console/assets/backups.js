@@ -33,7 +33,10 @@ function backups({ answers, missing }) {
   ];
 }
 
-function streams({ answers }) {
+function streams({ answers }, jobs) {
+  // The marks of a standby or of another stream must not hide it.
+  const stopped = jobs.find((job) => job.overdue && job.kind !== "backup");
+  if (stopped) return headline("warn", "A stream has stopped", ["the one to ", showText(stopped.place)]);
   const ageMs = Math.min(...known(answers, "last_mark_ms_ago").map((answer) => answer.last_mark_ms_ago));
   const last = `its last mark was ${duration(ageMs)} ago`;
   if (ageMs < MARK_AGE_MS_MAX) return headline("good", "A stream is running", last);
@@ -83,10 +86,11 @@ function source({ answers }) {
 export function backupsPage({ signal, status, me }) {
   if (!me.admin) return adminsOnly("Backups", me);
   const feed = new Feed(signal, () => askEachNode(status, "/v1/diagnostics"));
+  const jobs = new Feed(signal, () => get("/v1/jobs"));
   const panels = [
-    panel("Jobs", new Feed(signal, () => get("/v1/jobs")), jobTable),
+    panel("Jobs", jobs, jobTable),
     panel("Backups", feed, backups),
-    panel("Streams", feed, streams),
+    panel("Streams", feed, (data) => streams(data, jobs.data?.jobs ?? []), { also: [jobs] }),
     panel("Source", feed, source),
   ];
   return {
