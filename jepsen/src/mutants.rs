@@ -414,6 +414,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_another_test() {
-        assert_eq!(mutant_names().len(), 75);
+        assert_eq!(mutant_names().len(), 76);
     }
 }

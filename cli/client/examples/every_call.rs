@@ -14,11 +14,12 @@ use steadfast_client::api::bulk::ImportPart;
 use steadfast_client::api::cache::Rank;
 use steadfast_client::api::cluster::InitRequest;
 use steadfast_client::api::command::Word;
+use steadfast_client::api::jobs::{JobKind, JobReportRequest};
 use steadfast_client::api::library::LibraryRequest;
 use steadfast_client::api::namespace::NamespaceRequest;
 use steadfast_client::api::ops::Op;
 use steadfast_client::api::txn::{TxnCondition, TxnRequest};
-use steadfast_client::api::users::{RoleRequest, TokenRequest, UserRequest};
+use steadfast_client::api::users::{AclRulesRequest, RoleRequest, TokenRequest, UserRequest};
 use steadfast_client::cache::Caching;
 use steadfast_client::incr::Incr;
 use steadfast_client::kv::{Condition, Consistency};
@@ -180,6 +181,13 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
         file.extend_from_slice(&chunk);
     }
     client.record_backup(StoredBackup { taken_at_ms: 1_798_000_000_000 }).await?;
+    let (kind, place) = (JobKind::Backup, "an example".to_owned());
+    client
+        .report_job(&JobReportRequest { kind, place, keep_ms: None, archived: false, taken_at_ms: 1_798_000_000_000 })
+        .await?;
+    for job in client.jobs().await?.jobs.iter().filter(|it| it.place == "an example") {
+        client.retire_job(job.id).await?;
+    }
     println!("a backup of {} bytes, at release {}", file.len(), client.finish_upgrade().await?.release);
 
     let hash = client.shard_hash(endpoint, 1).await?;
@@ -222,6 +230,10 @@ pub(crate) async fn users(client: &Client) -> Result<(), Error> {
     client.revoke_token("example", "first").await?;
     client.delete_user("example").await?;
     client.delete_role("example").await?;
+    client
+        .import_user("example", &AclRulesRequest { rules: ["on", "~example/*", "+@read"].map(String::from).into() })
+        .await?;
+    client.delete_user("example").await?;
     Ok(())
 }
 

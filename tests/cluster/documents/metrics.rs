@@ -33,6 +33,8 @@ fn the_reference_lists_every_metric() {
     let json = [("Content-Type", "application/json")];
     let set = cluster.client(0).send("PUT", "/v1/namespaces/n", &json, br#"{"prefix": "k"}"#);
     assert_eq!(set.expect("a response").status, 200);
+    let job = br#"{"kind": "stream", "place": "/b", "keep_ms": null, "taken_at_ms": 1}"#;
+    assert_eq!(cluster.client(0).send("POST", "/v1/jobs", &json, job).expect("a response").status, 200);
     let exposed = eventually("the node reports the namespace", || {
         let response = cluster.client(0).send("GET", "/metrics", &[("Accept", "text/plain")], b"");
         Some(response.ok()?.text()).filter(|text| text.contains("\nsteadfast_namespace_keys{"))

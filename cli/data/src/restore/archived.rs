@@ -100,7 +100,7 @@ pub(super) fn open(place: &Path, mut choice: ArchiveChoice<'_>, key: Option<&Pat
     let own = files_of_one_cluster(place, &catalogue, choice)?;
     let mut backup = catalogue.open(&choose(place, &catalogue.files, &own, choice.at_ms)?).map_err(unusable)?;
     // An heir's earlier instants are those of its ancestors.
-    let first = if choice.cluster.is_some() { own.first() } else { catalogue.files.first() };
+    let first = if choice.cluster.is_some() || choice.is_check { own.first() } else { catalogue.files.first() };
     if let (Some((first, last)), None) = (first.zip(own.last()).filter(|(first, last)| first != last), choice.at_ms)
         && !has_keys(&mut backup).map_err(unusable)?
     {

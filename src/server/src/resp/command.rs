@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::Database;
 use steadfast_service::events::pubsub::SubscriptionKind;
 use steadfast_state::commands::args::{
     ECHOED_BYTES_MAX, SYNTAX_ERROR, subcommand_arity_error, truncate_for_error, unknown_subcommand, wrong_arity_error,
@@ -23,6 +22,7 @@ use super::attended::AttendedHandler;
 use super::reply::{is_definitely_not_applied, too_many_args_error};
 use super::session::RedisSession;
 use super::subscriptions::SubscriptionCommand;
+use super::transaction::with_database;
 use crate::access::secret;
 
 /// The end of a range of argument counts that has no bound.
@@ -362,11 +362,6 @@ impl ConnectionCommandTable {
         let name = truncate_for_error(&words[0]);
         format!("unknown command '{name}', with args beginning with: {args}{}", hint.unwrap_or_default()).into()
     }
-}
-
-/// Adds to the arguments of `FLUSHDB` which database it empties, for the audit log.
-pub(super) fn with_database(action: &str, args: String, db: Database) -> String {
-    if action == "FLUSHDB" { format!("{args} in database {db}").trim_start().to_owned() } else { args }
 }
 
 /// Returns the module of Redis that a command belongs to.

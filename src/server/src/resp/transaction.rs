@@ -21,7 +21,6 @@ use steadfast_state::entry::request::{Condition, Predicate};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::CommandPermission;
 
-use super::command::with_database;
 use super::parser::args_memory_bytes;
 use super::port::RedisPortState;
 use super::reply::{read_error_reply, request_error_reply};
@@ -431,4 +430,9 @@ fn hash_keys(keys: &[Bytes]) -> u64 {
     let mut hasher = DefaultHasher::new();
     keys.hash(&mut hasher);
     hasher.finish()
+}
+
+/// Adds to the arguments of `FLUSHDB` which database it empties, for the audit log.
+pub(super) fn with_database(action: &str, args: String, db: Database) -> String {
+    if action == "FLUSHDB" { format!("{args} in database {db}").trim_start().to_owned() } else { args }
 }

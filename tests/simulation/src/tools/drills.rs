@@ -158,11 +158,15 @@ impl Drill {
 
     /// Two clusters change roles and change back, while clients try to write to both.
     pub(super) async fn switch(&mut self) {
-        let (first, second) = (self.filled_site().await, self.site().await);
+        // Without faults, the drill runs once for each request, and so must be short.
+        let first = if self.has_faults { self.filled_site().await } else { self.site().await };
+        let second = self.site().await;
         let sites = [("first", &first), ("second", &second)];
         let (service, operator) = (self.host(&sites), self.host(&sites));
         let mut counters = [0, 1].map(|number| Counter { number, last: 0 });
-        for [(from, source), (to, standby)] in [sites, [sites[1], sites[0]]] {
+        for [(from, source), (to, standby)] in
+            [sites, [sites[1], sites[0]]].into_iter().take(1 + usize::from(self.has_faults))
+        {
             let (url, expected) = (format!("http://{to}"), source.contents().await);
             let stream = ["stream", "--to", &url, "--every", "1s"];
             let cut_over = ["stream", "--to", &url, "--cut-over"];
@@ -172,7 +176,7 @@ impl Drill {
                 wait_for_contents(standby, &expected, &service).await;
             };
             beside(service.supervise(from, &stream), first_copy).await;
-            let keeps_streaming = self.random.random_bool(0.5);
+            let keeps_streaming = self.has_faults && self.random.random_bool(0.5);
             let stream = async {
                 if keeps_streaming {
                     service.supervise(from, &stream).await;

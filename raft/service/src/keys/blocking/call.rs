@@ -140,9 +140,12 @@ impl BlockingCall {
             };
             let mut tables = self.node.inner.ctx.watch_routing_table();
             let closed = async { tables.wait_for(|it| it.cluster_map().restore_fence().is_following()).await.is_ok() };
-            tokio::select! { biased; key = place.wait_for_turn() => WakeReason::Key(key), () = timeout => WakeReason::Timeout,
-            true = closed, if self.ends_if_closed => WakeReason::Closed,
-                        }
+            tokio::select! {
+                biased;
+                key = place.wait_for_turn() => WakeReason::Key(key),
+                () = timeout => WakeReason::Timeout,
+                true = closed, if self.ends_if_closed => WakeReason::Closed,
+            }
         })
     }
 

@@ -461,7 +461,7 @@ fn a_password_without_a_name_has_the_rights_of_default_and_its_hash_is_no_passwo
         let mut client = RespTestClient::connect_and_log_in(&port, "newer").await;
         assert!(client.run_inline("SET other 1").await.starts_with("-NOPERM"), "a new password grants nothing");
         assert_eq!(admin.run_inline(&format!("ACL SETUSER default #{DIGEST_OF_SECRET}")).await, "+OK");
-        let refusal = RespTestClient::connect(&port).run_inline(&format!("AUTH {DIGEST_OF_SECRET}")).await;
+        let refusal = RespTestClient::connect(&port).run_and_quit(&format!("AUTH {DIGEST_OF_SECRET}")).await;
         assert!(refusal.starts_with("-WRONGPASS"), "{refusal}");
     });
 }
