@@ -146,14 +146,23 @@ def clients_of_the_former_source(bed: Testbed) -> None:
 
 
 def promotion_beside_a_switch(bed: Testbed) -> None:
-    """The promotion waits for a mark, and meanwhile the cut-over ends the stream."""
-    sites = [bed.cluster(1, 2), bed.cluster(1, 1)]
-    bed.start(sites[0], "stream", "--to", sites[1].endpoints()).await_words("follows from there")
-    with counting(sites):
-        promotion = bed.start(sites[1], "cluster", "promote")
-        promotion.await_words("waiting for the stream")
-        bed.expect(sites[0], cut_over(sites[1].endpoints()))
-        promotion.process.wait(60)
+    """A cut-over has ended the stream, and is held up before its last mark. A relay finds that request."""
+    bed.secure(has_tls=False, has_logins=True)
+    source, standby, reached, released = bed.cluster(1, 2), bed.cluster(1, 1), threading.Event(), threading.Event()
+
+    def hold(sent: bytes) -> None:
+        if b"/v1/backup/changes" in sent:
+            reached.set()
+            released.wait(60)
+
+    endpoint = f"http://{HOST}:{bed.relay(lambda: source.ports(1)['http'], sees=hold)}"
+    start_standby(bed, source, standby)
+    with counting([source, standby]):
+        switch = bed.start_program("cut-over", *source.command(*cut_over(standby.endpoints()), endpoint=endpoint))
+        assert reached.wait(60)
+        bed.expect(standby, ["cluster", "promote"], 9, "has yet to bring its last writes")
+        released.set()
+        switch.expect_end(0, "no write was lost")
 
 
 def drill(bed: Testbed) -> None:
