@@ -70,8 +70,12 @@ impl Folder {
     pub async fn list(&self, after: Option<&str>, before: Option<&str>) -> Result<Vec<(u64, String)>> {
         let prefix = Some(format!("{}/", self.path)).filter(|it| it != "/");
         let offset = after.filter(|_| self.has_sorted_listings).map(|name| self.path_of(name).to_string());
-        let mut options =
-            PaginatedListOptions { offset, delimiter: Some("/".into()), max_keys: Some(PAGE_FILES), ..PaginatedListOptions::default() };
+        let mut options = PaginatedListOptions {
+            offset,
+            delimiter: Some("/".into()),
+            max_keys: Some(PAGE_FILES),
+            ..PaginatedListOptions::default()
+        };
         let mut files = Vec::<(u64, String)>::new();
         loop {
             let page = self.store.list_paginated(prefix.as_deref(), options.clone()).await?;

@@ -185,12 +185,14 @@ def listing_of_a_large_archive(bed: Testbed) -> None:
     ours, port, sent = bed.cluster(1, 1), bed.minio(), bytearray()
     fill(ours, "order/", 1)
     bed.environment["AWS_ENDPOINT_URL"] = f"http://{HOST}:{bed.relay(lambda: port, sees=sent.extend)}"
+    bed.expect(ours, ["backup", "--to", "s3://bucket/stream"])
     folder = bed.folder / "minio/bucket/stream"
-    folder.mkdir()
+    # MinIO keeps each object in a directory.
+    [stored], first_s = folder.iterdir(), time.time() - 9_000
     for number in range(5_000):
-        (folder / f"{time.strftime('%Y%m%dT%H%M%S', time.gmtime(time.time() - 9_000 + number))}.000Z_00000000.backup").write_text("of another cluster")
+        shutil.copytree(stored, folder / f"{time.strftime('%Y%m%dT%H%M%S', time.gmtime(first_s + number))}.000Z_00000000.backup")
     stream = bed.start(ours, "stream", "--to", "s3://bucket/stream", "--every", "200ms", "--keep", "30d")
     await_condition("marks", lambda: 10 < len(list(folder.glob("*.changes"))))
     stream.expect_running()
     pages = sent.count(b"list-type=2")
-    assert 5 <= pages <= 8, f"{pages} pages: five at the start, one for the retention, and one for the last files"
+    assert pages == 8, f"{pages} pages: six at the start, one for the retention, and one for the last files"

@@ -73,7 +73,7 @@ def imported_users(bed: Testbed) -> None:
     (bed.folder / "users.acl").write_text("127.0.0.1:6379> ACL LIST\n" + bed.redis_cli(redis.port, "ACL", "LIST"))
     for source in "users.acl", bed.url(redis.port):
         said = bed.expect(ours, ["user", "import", source], 10, "left out the user globbed")
-    commands = [["SET", "shop/a", 1], ["GET", "shop/a"], ["SET", "other", 1], ["GET", "other"], ["FLUSHDB"], ["ACL", "SETUSER", "new"]]
+    commands: list[list[object]] = [["SET", "shop/a", 1], ["GET", "shop/a"], ["SET", "other", 1], ["GET", "other"], ["FLUSHDB"], ["ACL", "SETUSER", "new"]]
 
     def allowed(port: int, *login: str) -> list[bool]:
         with Client(port) as client:
