@@ -41,7 +41,7 @@ pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Resu
         });
     }
     let ending_holder = seen.as_ref().filter(|it| it.is_ending).map(|it| it.holder);
-    let settled = if is_forced { None } else { settle(&client, &cluster, seen, globals.quiet).await? };
+    let settled = if is_forced { None } else { wait_for_source(&client, &cluster, seen, globals.quiet).await? };
     // A refusal must leave the replicator running.
     let check = |checkpoint: Option<&Checkpoint>| {
         if !is_forced && checkpoint.is_some_and(|it| it.is_ending && Some(it.holder) != ending_holder) {
@@ -73,7 +73,7 @@ pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Resu
 }
 
 /// Gets from the source what can still be had. Returns the position at which a followed Redis is known to have ended.
-async fn settle(
+async fn wait_for_source(
     client: &Client,
     cluster: &TargetCluster,
     seen: Option<Checkpoint>,

@@ -16,7 +16,7 @@ const REPEAT_MS_MAX: u64 = 3_600_000;
 
 /// What the operator has asked for.
 #[derive(Clone, Debug)]
-pub(super) struct RestoreWish {
+pub(super) struct RequestedRestore {
     /// The database and the prefix of a partial restore.
     pub(super) part: Option<(Option<u8>, Vec<u8>)>,
     /// As in [`RestoreIntent`].
@@ -34,7 +34,7 @@ pub(super) fn unasked(error: LoadError) -> CliError {
     CliError::Refused { what: error.to_string(), advice: "repeat the command".to_owned() }
 }
 
-impl RestoreWish {
+impl RequestedRestore {
     fn checkpoint(&self) -> u16 {
         let selection = self.part.iter().flat_map(|(db, prefix)| [&[db.unwrap_or(u8::MAX)], &prefix[..]].concat());
         checkpoint_of_intent(&Vec::from_iter(selection))
@@ -122,8 +122,8 @@ mod tests {
                 first_ended_at_ms: has_ended.then_some(1_000_000),
                 has_ended,
             };
-            let wish = RestoreWish { part: part.clone(), ago_ms, at_ms: None, earlier: None };
-            wish.if_repeat_of(earlier, 1_000_000 + 60_000 * minutes_later).map(|it| it.is_some()).ok()
+            let requested = RequestedRestore { part: part.clone(), ago_ms, at_ms: None, earlier: None };
+            requested.if_repeat_of(earlier, 1_000_000 + 60_000 * minutes_later).map(|it| it.is_some()).ok()
         };
         assert_eq!([1, 60, 61].map(|minutes| pins(Some(600_000), false, minutes)), [Some(true), Some(true), None]);
         assert_eq!([9, 11].map(|minutes| pins(Some(600_000), true, minutes)), [Some(true), Some(false)]);

@@ -21,7 +21,7 @@ use steadfast_service::admin::restore::ClusterSettings;
 
 use self::archived::{ArchiveChoice, TimeArgument};
 use self::input::BackupInput;
-use self::intent::RestoreWish;
+use self::intent::RequestedRestore;
 use self::partial::{KeySelection, PartialRestore, PartialRestoreError};
 use self::room::Footprint;
 use self::transfer::Transfer;
@@ -144,9 +144,9 @@ impl RestoreFlags {
         Ok(CliCommandResult::Backup(output))
     }
 
-    fn wish(&self, place: &Path, part: Option<(Option<u8>, Vec<u8>)>) -> RestoreWish {
+    fn requested(&self, place: &Path, part: Option<(Option<u8>, Vec<u8>)>) -> RequestedRestore {
         let is_archive = place.is_dir() || is_in_s3(place);
-        RestoreWish {
+        RequestedRestore {
             part,
             ago_ms: self.at.map_or(Some(0), |it| it.ago_ms).filter(|_| is_archive),
             at_ms: self.at.map(|it| it.at_ms),
@@ -167,11 +167,11 @@ impl RestoreFlags {
         if !self.check {
             partial::check_takes_writes(&client).await?;
         }
-        let mut wish = self.wish(file, Some((self.database, prefix.clone())));
-        wish.earlier = wish.find_earlier(&TargetCluster::new(client.clone())).await?;
+        let mut requested = self.requested(file, Some((self.database, prefix.clone())));
+        requested.earlier = requested.find_earlier(&TargetCluster::new(client.clone())).await?;
         let selection = KeySelection { db: self.database, prefix, if_absent: self.if_absent };
         let input =
-            self.open(file, wish.earlier.as_ref())?.make_repeatable().map_err(|error| unreadable(file, &error))?;
+            self.open(file, requested.earlier.as_ref())?.make_repeatable().map_err(|error| unreadable(file, &error))?;
         let partial = PartialRestore::plan(&client, &selection, &input).await.map_err(|error| match error {
             PartialRestoreError::File(error) => unreadable(file, &error),
             PartialRestoreError::Load(error) => intent::unasked(error),
@@ -191,7 +191,7 @@ impl RestoreFlags {
         if !self.yes {
             partial::ask_to_go_on()?;
         }
-        partial.run(&wish).await
+        partial.run(&requested).await
     }
 
     /// Checks a backup file without restoring it. The cluster at hand may be the one that was backed up, or none, so
@@ -220,12 +220,14 @@ impl RestoreFlags {
 
     async fn restore(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
         let client = build_client(globals)?;
-        let mut wish = self.wish(file, None);
+        let mut requested = self.requested(file, None);
         // A cluster that cannot be asked is reported below, after a file that cannot be read.
-        let is_repeat = wish.ago_ms.is_some()
+        let is_repeat = requested.ago_ms.is_some()
             && client.warnings().await.is_ok_and(|all| all.iter().any(|it| it.code == "restore-unfinished"));
-        wish.earlier = if is_repeat { wish.find_earlier(&TargetCluster::new(client.clone())).await? } else { None };
-        let input = self.open(file, wish.earlier.as_ref())?.make_repeatable().map_err(|it| unreadable(file, &it))?;
+        requested.earlier =
+            if is_repeat { requested.find_earlier(&TargetCluster::new(client.clone())).await? } else { None };
+        let input =
+            self.open(file, requested.earlier.as_ref())?.make_repeatable().map_err(|it| unreadable(file, &it))?;
         let analysed = input.read_from_start().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
         let analysed = analysed.map_err(|error| unreadable(file, &error))?;
         let mut target = client.check_restore(&analysed.request).await.map_err(not_started)?;
@@ -237,7 +239,7 @@ impl RestoreFlags {
         let notes = self.check_room(&client, &analysed, &target).await?;
         let client = client.bypassing_balancers(&target.routing).await;
         let mut transfer = Transfer::start(&client, &analysed.checked).await?;
-        transfer.record(&wish).await?;
+        transfer.record(&requested).await?;
         notes.iter().for_each(|note| say(&format!("warning: {note}")));
         let backup = describe(&analysed.checked, Some(file));
         let bar = progress_bar(PROGRESS_TEMPLATE, globals.quiet);

@@ -25,7 +25,7 @@ use steadfast_state::keyspace::checkpoints::checkpoint_of_slot;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::intent::RestoreWish;
+use super::intent::RequestedRestore;
 use super::lines::import_bodies;
 use super::loader::KeyLoader;
 use crate::environment::{random_number, wall_ms};
@@ -88,12 +88,12 @@ impl<'a> Transfer<'a> {
     }
 
     /// Has the cluster keep what this restore is about, if its release can.
-    pub(super) async fn record(&mut self, wish: &RestoreWish) -> Result<(), CliError> {
+    pub(super) async fn record(&mut self, requested: &RequestedRestore) -> Result<(), CliError> {
         let Some(cluster) = self.sender.cluster.clone() else { return Ok(()) };
         let mut retries = Retries::default();
         loop {
             let sender = BatchSender::WholeRestore { attempt: self.attempt };
-            match wish.record(&cluster, sender, &self.backup.summary.header, false).await {
+            match requested.record(&cluster, sender, &self.backup.summary.header, false).await {
                 Err(error) if may_succeed_in_new_attempt(&error) && retries.allows_another().await => {
                     self.renew().await?
                 }

@@ -26,7 +26,7 @@ use self::budgets::Budgets;
 pub(super) use self::plan::KeySelection;
 use self::plan::PartialRestorePlan;
 use super::input::RepeatableInput;
-use super::intent::RestoreWish;
+use super::intent::RequestedRestore;
 use super::lines::{import_bodies, may_be_divided};
 use super::loader::{KeyLoader, staging_key_in};
 use crate::archive::name::format_instant;
@@ -181,9 +181,9 @@ impl<'a> PartialRestore<'a> {
         std::iter::from_fn(move || read_next().transpose())
     }
 
-    pub(super) async fn run(&self, wish: &RestoreWish) -> Result<BackupOutput, CliError> {
+    pub(super) async fn run(&self, requested: &RequestedRestore) -> Result<BackupOutput, CliError> {
         let stored = match &self.cluster {
-            Some(cluster) => self.send_patches(cluster, wish).await,
+            Some(cluster) => self.send_patches(cluster, requested).await,
             None => self.send_lines().await,
         };
         let stored = stored.map_err(|error| self.interrupted(&error))?;
@@ -191,8 +191,12 @@ impl<'a> PartialRestore<'a> {
         Ok(BackupOutput::PartiallyRestored { taken_at_ms: self.plan.header.taken_at.0, stored, deleted })
     }
 
-    async fn send_patches(&self, cluster: &TargetCluster, wish: &RestoreWish) -> Result<u64, PartialRestoreError> {
-        let record = |has_ended| wish.record(cluster, BatchSender::Unfenced, &self.plan.header, has_ended);
+    async fn send_patches(
+        &self,
+        cluster: &TargetCluster,
+        requested: &RequestedRestore,
+    ) -> Result<u64, PartialRestoreError> {
+        let record = |has_ended| requested.record(cluster, BatchSender::Unfenced, &self.plan.header, has_ended);
         record(false).await?;
         let number = self.selection.checkpoint();
         let mut loader =
