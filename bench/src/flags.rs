@@ -211,6 +211,7 @@ impl LoadFlags {
             },
             read_ratio: self.reads,
             rate: self.rate,
+            arrives_at_random: false,
             warm_up: self.warm_up,
             limit: self.requests.map_or(LoadStopCondition::Time(self.time), LoadStopCondition::Requests),
             allow_misses: false,

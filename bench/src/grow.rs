@@ -141,6 +141,7 @@ impl BenchGrowFlags {
             distribution: KeyDistribution::Uniform(new.end),
             read_ratio: 0.0,
             rate: None,
+            arrives_at_random: false,
             warm_up: WARM_UP,
             limit: LoadStopCondition::Time(self.time),
             allow_misses: false,

@@ -99,6 +99,9 @@ enum BenchCommand {
     /// Hold a temporary directory until standard input closes
     #[command(hide = true)]
     Scratch { parent: PathBuf },
+    /// Print how long syncs take in a directory
+    #[command(hide = true)]
+    ProbeSyncs { dir: PathBuf },
 }
 
 impl BenchCliArgs {
@@ -156,6 +159,9 @@ impl BenchCliArgs {
                 let report = near_cache.run(&self.globals, stop)?;
                 print_result(self.globals.output, &report, || report.to_text())?;
                 Ok(exit_code(0, report.interrupted))
+            }
+            Some(BenchCommand::ProbeSyncs { dir }) => {
+                print_result(OutputFormat::Json, &servers::probe_syncs(&dir)?, String::new).map(|()| Exit::Done)
             }
             Some(BenchCommand::Hold { parent, program }) => Err(servers::exec_tied_to_parent(parent, &program)),
             Some(BenchCommand::Scratch { parent }) => ScratchDir::create_then_delete_on_eof(&parent, "steadfast-bench")

@@ -311,6 +311,8 @@ pub(crate) const CAUGHT_BY_SIMULATION: &[&str] = &[
     "script-ignores-locks",
     "deadline-not-shifted",
     "pipeline-reordered",
+    "transaction-divided",
+    "window-ignored",
     "release-runs-again",
     "ephemeral-keys-not-pruned",
     "tracking-ignores-database",
@@ -414,6 +416,6 @@ mod tests {
 
     #[test]
     fn every_mutant_has_a_scenario_or_another_test() {
-        assert_eq!(mutant_names().len(), 76);
+        assert_eq!(mutant_names().len(), 78);
     }
 }

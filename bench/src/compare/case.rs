@@ -85,7 +85,7 @@ const EVAL: BenchmarkCase =
     BenchmarkCase { command: Some(&["EVAL", TOKEN_BUCKET_SCRIPT, "1", "KEY", "10", "1000"]), ..REDIS };
 
 /// All cases, in the order in which they are measured.
-pub(crate) const CASES: [BenchmarkCase; 34] = [
+pub(crate) const CASES: [BenchmarkCase; 35] = [
     BenchmarkCase { name: "http-put", description: "writes, 64 clients", ..HTTP },
     BenchmarkCase {
         name: "http-put-half",
@@ -150,6 +150,12 @@ pub(crate) const CASES: [BenchmarkCase; 34] = [
     BenchmarkCase { name: "redis-sadd-16", description: "the same, 16 at a time", pipeline_depth: 16, ..SADD },
     BenchmarkCase { name: "redis-zadd", description: "ZADD of a new member, 64 clients", ..ZADD },
     BenchmarkCase { name: "redis-zadd-16", description: "the same, 16 at a time", pipeline_depth: 16, ..ZADD },
+    BenchmarkCase {
+        name: "redis-script",
+        description: "EVAL of a script that sets one key, 64 clients",
+        command: Some(&["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1", "KEY", "VALUE"]),
+        ..REDIS
+    },
     BenchmarkCase { name: "redis-eval", description: "EVAL of a token bucket in ten lines, 64 clients", ..EVAL },
     BenchmarkCase { name: "redis-eval-16", description: "the same, 16 at a time", pipeline_depth: 16, ..EVAL },
     BenchmarkCase {
@@ -195,6 +201,12 @@ impl BenchmarkCase {
             BenchedSystemKind::RedisStandalone => self.family == BenchProtocolFamily::Redis && 0.0 < self.read_ratio,
             BenchedSystemKind::Memcached => self.family == BenchProtocolFamily::Memcached,
         }
+    }
+
+    /// Returns the least that the median request can take, if that is known.
+    pub(crate) fn floor_us(&self, round_trip_us: f64, sync_us: f64) -> Option<f64> {
+        let syncs_us = if 0.5 < self.read_ratio { 0.0 } else { sync_us };
+        self.locks.is_none().then_some(round_trip_us + syncs_us)
     }
 
     pub(crate) fn protocols(&self) -> &'static [LoadProtocol] {
@@ -252,7 +264,7 @@ mod tests {
             &[BenchedSystemKind::Steadfast, BenchedSystemKind::Redis, BenchedSystemKind::RedisStandalone],
         )
         .expect("some");
-        assert!(redis.len() == 19 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
+        assert!(redis.len() == 20 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
         assert_eq!(selected_case_names(&[], &[BenchedSystemKind::Steadfast]).map(|all| all.len()), Ok(CASES.len() - 4));
         assert_eq!(
             selected_case_names(&[], &[BenchedSystemKind::Steadfast, BenchedSystemKind::Memcached]),

@@ -20,7 +20,7 @@ use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition};
 use crate::machine::ProcessUsage;
 use crate::numbers::{self, format_with_commas, sanitize_for_terminal};
 use crate::servers::{
-    BenchScratchSpace, BenchServerFleet, BenchServerSpec, BenchedSystemKind, DiskSyncProbePercentiles,
+    BenchScratchSpace, BenchServerFleet, BenchServerSpec, BenchedSystemKind, DiskSyncProbePercentiles, ZoneDelays,
     start_server_group,
 };
 use crate::target::LoadRoutingMode;
@@ -37,6 +37,7 @@ Examples:
   steadfast bench compare --with valkey --only redis-set,redis-get --rounds 3 --time 2s
   steadfast bench compare --with steadfast:shards=1 --with steadfast:shards=48
   steadfast bench compare --with steadfast --with steadfast:binary=/old/steadfast
+  steadfast bench compare --with valkey --only redis-set,redis-get --round-trip 2ms --sync-time 2ms
 
 Servers run on free loopback ports in a temporary directory, and stop afterwards. A three-node
 steadfast cluster always runs first, with default settings, and its clients know only the first node.
@@ -51,6 +52,10 @@ Name it to change that: shards (a number, or auto), nodes (1, or 3 to 9), binary
   memcached  a single server; steadfast's memcached port is also compared with its Redis port
   bare       a minimal HTTP server over a map (examples/bare.rs), to show the cost of HTTP alone
 
+--round-trip and --sync-time imitate three zones and cloud disks, for all servers alike. Requests or
+pipelines then arrive at random, and the column `floors` divides their latency by its floor: one round
+trip for a read, and one round trip and one sync for a write. Lone clients and locks still loop.
+
 The servers and the load generator share the same CPUs, so compare ratios, not absolute rates.
 CPU/req sums all servers. On a machine each, the limit would be the busiest one.";
 
@@ -61,6 +66,8 @@ pub(crate) fn long_help() -> String {
 const WARM_UP: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const PREFILL_CLIENTS: usize = 64;
+/// Enough for requests to meet each other, and few enough to leave the cores idle.
+const ZONES_RATE: f64 = 700.0;
 
 /// The flags of `steadfast bench compare`.
 #[derive(Clone, Debug, clap::Args)]
@@ -89,6 +96,13 @@ pub(crate) struct BenchCompareFlags {
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = numbers::parse_value_size)]
     value_size: usize,
 
+    #[command(flatten)]
+    delays: ZoneDelays,
+
+    /// Requests or pipelines per second, which arrive at random [default: 700 with a delay; else clients loop]
+    #[arg(long, value_name = "COUNT", value_parser = numbers::parse_rate)]
+    rate: Option<f64>,
+
     /// Also measure bytes per key, by writing twice this many strings and hashes; use a million or more
     #[arg(long, value_name = "COUNT", value_parser = crate::keys::parse_key_count)]
     memory: Option<u64>,
@@ -103,6 +117,10 @@ pub(crate) struct ComparisonReport {
     pub(crate) version: &'static str,
     pub(crate) interrupted: bool,
     pub(crate) disk: DiskSyncProbePercentiles,
+    /// The median round trip between servers, if round trips or syncs are delayed.
+    pub(crate) round_trip_us: Option<f64>,
+    /// The requests or pipelines per second that arrive at random. `None`: clients loop.
+    pub(crate) rate: Option<f64>,
     pub(crate) keys: u64,
     pub(crate) value_bytes: usize,
     pub(crate) seconds_each: f64,
@@ -116,6 +134,8 @@ pub(crate) struct ComparisonReport {
 pub(crate) struct ComparisonRow {
     pub(crate) load: &'static str,
     pub(crate) servers: String,
+    /// The least latency that the delays leave to a linearizable, durable store, if there are delays.
+    pub(crate) floor_us: Option<f64>,
     #[serde(skip)]
     fleet: usize,
     /// Whether the row does the work of a memcached load through the Redis port.
@@ -166,8 +186,13 @@ impl BenchCompareFlags {
         for idle in self.with.iter().filter(|named| !specs.iter().any(|spec| spec.name.starts_with(&named.name))) {
             say(&format!("skipping {}: none of these loads applies to it", idle.name));
         }
-        let site = BenchScratchSpace::new(&self.dir, stop)?;
+        let mut site = BenchScratchSpace::new(&self.dir, stop)?;
+        site.delays = self.delays;
         let disk = site.measure_disk_sync()?;
+        let round_trip_us = self.delays.is_set().then(|| self.delays.measure_round_trip_us()).transpose();
+        let round_trip_us = round_trip_us.map_err(|error| {
+            BenchError::unexpected(format!("a round trip cannot be measured: {error}"), "try again")
+        })?;
         let (rows, fleets) = (Vec::new(), Vec::new());
         let mut contest = BenchComparisonSession { flags: self, cases, rows, fleets, site };
         contest.start_and_prefill(&specs, &mut say)?;
@@ -178,6 +203,10 @@ impl BenchCompareFlags {
         let memory = contest.measure_memory(&mut say)?;
         contest.fleets.iter_mut().for_each(BenchServerFleet::stop_nodes);
         contest.rows.retain(|row| !row.rounds.is_empty());
+        for row in &mut contest.rows {
+            let case = cases.iter().find(|case| case.name == row.load);
+            row.floor_us = case.zip(round_trip_us).and_then(|(case, trip_us)| case.floor_us(trip_us, disk.sync_p50_us));
+        }
         if contest.rows.is_empty() {
             contest.site.check_interrupted()?;
         }
@@ -185,6 +214,8 @@ impl BenchCompareFlags {
             version: env!("CARGO_PKG_VERSION"),
             interrupted: stop.load(Ordering::Relaxed),
             disk,
+            round_trip_us,
+            rate: contest.flags.arrival_rate(),
             keys: contest.flags.keys,
             value_bytes: contest.flags.value_size,
             seconds_each: contest.flags.time.as_secs_f64(),
@@ -217,7 +248,12 @@ impl BenchCompareFlags {
         Ok((specs, cases))
     }
 
+    fn arrival_rate(&self) -> Option<f64> {
+        self.rate.or(self.delays.is_set().then_some(ZONES_RATE))
+    }
+
     fn load_for_case(&self, case: &BenchmarkCase) -> LoadSpec {
+        let rate = self.arrival_rate().filter(|_| 1 < case.connections && case.locks.is_none());
         LoadSpec {
             options: request_options(self.value_size),
             connections: case.connections,
@@ -227,7 +263,8 @@ impl BenchCompareFlags {
                 .zipf
                 .map_or(KeyDistribution::Uniform(self.keys), |it| KeyDistribution::Zipf(self.keys, it)),
             read_ratio: case.read_ratio,
-            rate: None,
+            rate: rate.map(|rate| rate * case.pipeline_depth as f64),
+            arrives_at_random: rate.is_some(),
             warm_up: WARM_UP,
             limit: LoadStopCondition::Time(self.time),
             allow_misses: false,
@@ -258,6 +295,7 @@ impl BenchComparisonSession<'_> {
             let rows = players.map(|fleet| ComparisonRow {
                 load: case.name,
                 servers: self.fleets[fleet].name.clone(),
+                floor_us: None,
                 fleet,
                 is_over_redis: false,
                 is_steadfast: self.fleets[fleet].kind == BenchedSystemKind::Steadfast,
@@ -336,7 +374,8 @@ impl BenchComparisonSession<'_> {
         } else {
             fleet.target_for(case.protocols(), case.route, &options)?
         };
-        let load = LoadSpec { options, rate: whole.map(|it| it / 2.0), ..self.flags.load_for_case(case) };
+        let usual = self.flags.load_for_case(case);
+        let load = LoadSpec { options, rate: whole.map(|it| it / 2.0).or(usual.rate), ..usual };
         if case.route == LoadRoutingMode::Leader && !case.has_one_key && case.locks.is_none() {
             let brief = LoadSpec { limit: LoadStopCondition::Time(WARM_UP), ..load.clone() };
             fleet.draw_leaders(|| brief.run(&target, self.site.stop, |_| {}).map(drop))?;
@@ -400,7 +439,7 @@ impl ComparisonRow {
         let syncs: Option<f64> = self.rounds.iter().map(|round| round.syncs).sum();
         let syncs = syncs.map(|_| format_three_digits(self.mean_per_response(|it| it.syncs.unwrap_or_default())));
         format!(
-            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %\n",
+            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %{}\n",
             self.load,
             self.servers,
             format_with_commas(numbers::round_to_u64(self.median(|it| it.requests_per_second))),
@@ -411,6 +450,7 @@ impl ComparisonRow {
             units::format_measured_size(self.mean_per_response(|it| it.written_bytes as f64)),
             syncs.unwrap_or_else(|| "-".to_owned()),
             100.0 * self.median(|it| it.generator),
+            self.floor_us.map(|us| format!(" {:>7.2}", self.median(|it| it.p50_us) / us)).unwrap_or_default(),
         )
     }
 
@@ -460,17 +500,21 @@ impl ComparisonReport {
         let latency = |us: f64| units::format_latency(numbers::round_to_u64(us * 1e3));
         let mut text = format!(
             "medians of {rounds} rounds of {} s; {} keys, values of {} bytes\n\
-             the disk syncs 4 KiB in {} (p50), {} (p99)\n\n",
+             the disk syncs 4 KiB in {} (p50), {} (p99)\n",
             format_three_digits(self.seconds_each),
             format_with_commas(self.keys),
             format_with_commas(self.value_bytes as u64),
             latency(self.disk.sync_p50_us),
             latency(self.disk.sync_p99_us),
         );
+        text.extend(self.round_trip_us.map(|us| format!("a round trip between servers takes {} (p50)\n", latency(us))));
+        let rate = self.rate.map(|rate| format_with_commas(numbers::round_to_u64(rate)));
+        text.extend(rate.map(|rate| format!("{rate} requests or pipelines a second arrive at random\n")));
+        let floors = if self.round_trip_us.is_some() { "  floors" } else { "" };
         let names = self.rows.iter().map(|row| row.servers.chars().count());
         let width = names.max().unwrap_or_default() + "   times".len();
         text += &format!(
-            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}\n",
+            "\n{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}{floors}\n",
             "load", "servers", "requests/s", "p50", "p99", "CPU/req", "busiest", "disk/req", "syncs", "load gen"
         );
         for (at, row) in self.rows.iter().enumerate() {
@@ -524,6 +568,7 @@ mod tests {
         let row = |servers: &str, rounds| ComparisonRow {
             load: "http-put",
             servers: servers.to_owned(),
+            floor_us: None,
             fleet: 0,
             is_over_redis: false,
             is_steadfast: servers == "steadfast",
@@ -545,6 +590,8 @@ mod tests {
             version: "0.0.0",
             interrupted: false,
             disk: DiskSyncProbePercentiles { sync_p50_us: 84.0, sync_p99_us: 300.0 },
+            round_trip_us: None,
+            rate: None,
             keys: 10_000,
             value_bytes: 256,
             seconds_each: 4.0,
@@ -569,6 +616,15 @@ mod tests {
             assert!(lines.iter().any(|it| it == line), "no {line:?} in\n{text}");
         }
         assert_eq!(sample_comparison().failed_count(), 2);
+    }
+
+    #[test]
+    fn bench_compare_report_divides_latency_by_its_floor() {
+        let mut report = ComparisonReport { round_trip_us: Some(366.0), rate: Some(700.0), ..sample_comparison() };
+        report.rows[0].floor_us = case::CASES[0].floor_us(366.0, report.disk.sync_p50_us);
+        let text = report.to_text();
+        assert!(text.contains("takes 366 us (p50)\n700 requests or pipelines a second"), "{text}");
+        assert!(text.contains("load gen  floors\n") && text.contains("25 %    2.00\n"), "{text}");
     }
 
     #[test]

@@ -40,7 +40,7 @@ use client::LoadClient;
 use grpc::GrpcLoadWorker;
 pub(crate) use locks::LockContention;
 use locks::LockLoadWorker;
-use pace::LoadPacingSchedule;
+use pace::{LoadPacingSchedule, RandomArrivals};
 use worker::{LoadWorker, LoadWorkerConfig};
 
 const ROUTE_REFRESH_INTERVAL: Nanos = SECOND;
@@ -59,6 +59,8 @@ pub(crate) struct LoadSpec {
     pub(crate) read_ratio: f64,
     /// Open-loop requests per second. `None`: closed loop.
     pub(crate) rate: Option<f64>,
+    /// Whether the pipelines of an open loop arrive at random. Such a load has one thread.
+    pub(crate) arrives_at_random: bool,
     pub(crate) warm_up: Duration,
     pub(crate) limit: LoadStopCondition,
     pub(crate) allow_misses: bool,
@@ -247,7 +249,8 @@ impl LoadSpec {
             LoadStopCondition::Requests(count) => (u64::MAX, count),
         };
         let interval = self.rate.map(|rate| SECOND as f64 / rate);
-        LoadPacingSchedule { start, measure_from, end, interval, remaining, taken: 0 }
+        let random = interval.filter(|_| self.arrives_at_random).map(|_| RandomArrivals::new(self.pipeline_depth));
+        LoadPacingSchedule { start, measure_from, end, interval, random, remaining, taken: 0 }
     }
 
     /// Builds the worker of thread number `thread`, with its share of clients and requests. It returns its CPU time.
@@ -502,6 +505,7 @@ mod tests {
             distribution: KeyDistribution::Uniform(500),
             read_ratio: 0.5,
             rate: None,
+            arrives_at_random: false,
             warm_up: Duration::ZERO,
             limit: LoadStopCondition::Requests(2_000),
             allow_misses: false,

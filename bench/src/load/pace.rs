@@ -1,7 +1,7 @@
 //! Request pacing, and polling for sockets and timers.
 //!
 //! In a closed loop a request is due as soon as its client is free. In an open loop requests are
-//! due on a fixed schedule, and latency counts from the scheduled time even while all clients wait
+//! due on a schedule, even or random, and latency counts from the scheduled time even while all clients wait
 //! for a stalled server. Otherwise the slowest requests would be missing from the results
 //! (coordinated omission).
 //!
@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token};
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
@@ -32,17 +34,37 @@ pub(crate) struct LoadPacingSchedule {
     pub(crate) end: Nanos,
     /// In an open loop: the time from one request to the next.
     pub(crate) interval: Option<f64>,
+    /// In an open loop whose requests are not evenly spaced.
+    pub(crate) random: Option<RandomArrivals>,
     /// Measured requests still to send.
     pub(crate) remaining: u64,
     pub(crate) taken: u64,
 }
 
+/// Pipelines that arrive independently of each other, as those of many users do.
+#[derive(Clone, Debug)]
+pub(crate) struct RandomArrivals {
+    /// So many requests are due together.
+    depth: u64,
+    /// The time from the start until the next request is due.
+    elapsed: Nanos,
+    source: SmallRng,
+}
+
+impl RandomArrivals {
+    /// All servers of a comparison get the same arrivals.
+    pub(super) fn new(depth: usize) -> Self {
+        Self { depth: depth as u64, elapsed: 0, source: SmallRng::seed_from_u64(1) }
+    }
+}
+
 impl LoadPacingSchedule {
     /// Returns when the next request is due, which may have been long ago. In a closed loop that is now.
     pub(crate) fn next_due(&self, now: Nanos) -> Nanos {
-        match self.interval {
-            None => now,
-            Some(interval) => self.start + numbers::round_to_u64(interval * self.taken as f64),
+        match (self.interval, &self.random) {
+            (None, _) => now,
+            (Some(_), Some(random)) => self.start + random.elapsed,
+            (Some(interval), None) => self.start + numbers::round_to_u64(interval * self.taken as f64),
         }
     }
 
@@ -57,6 +79,12 @@ impl LoadPacingSchedule {
             return None;
         }
         self.taken += 1;
+        if let Some((interval, random)) = self.interval.zip(self.random.as_mut())
+            && self.taken.is_multiple_of(random.depth)
+        {
+            let gap = -(1.0 - random.source.random::<f64>()).ln();
+            random.elapsed += numbers::round_to_u64(gap * interval * random.depth as f64);
+        }
         if self.measure_from <= due {
             self.remaining -= 1;
         }
@@ -65,6 +93,11 @@ impl LoadPacingSchedule {
 
     /// Counts the measured requests that were due before `now` and not taken.
     pub(crate) fn overdue_count(&self, now: Nanos) -> u64 {
+        if self.random.is_some() {
+            let mut rest = self.clone();
+            while rest.take_due(now).is_some() {}
+            return self.remaining - rest.remaining;
+        }
         // The division below may round up to a request that is due at the very end, and so is never sent.
         let Some(interval) = self.interval.filter(|_| !self.is_finished(now)) else { return 0 };
         let due_before =
@@ -125,6 +158,7 @@ mod tests {
             measure_from: 2 * SECOND,
             end: 5 * SECOND,
             interval: per_second.map(|rate| SECOND as f64 / rate),
+            random: None,
             remaining: u64::MAX,
             taken: 0,
         }
@@ -170,6 +204,19 @@ mod tests {
         // Four seconds of requests, one of them warm-up; 2,500 were taken.
         assert_eq!(pace.overdue_count(9 * SECOND), 1_500);
         assert_eq!(LoadPacingSchedule { interval: None, ..pace }.overdue_count(4 * SECOND), 0);
+    }
+
+    #[test]
+    fn random_pipelines_keep_the_rate_and_come_whole() {
+        let mut pace = LoadPacingSchedule { random: Some(RandomArrivals::new(4)), ..test_schedule(Some(4_000.0)) };
+        let overdue = pace.overdue_count(9 * SECOND);
+        let due: Vec<_> = std::iter::from_fn(|| pace.take_due(9 * SECOND)).collect();
+        assert_eq!(overdue, due.iter().filter(|due| 2 * SECOND <= **due).count() as u64);
+        assert!((15_000..17_000).contains(&due.len()), "{}", due.len());
+        assert!(due.chunks(4).all(|pipeline| pipeline == [pipeline[0]; 4]));
+        // Of exponential gaps, 63 % are shorter than their mean.
+        let short = due.windows(2).filter(|pair| (1..MILLISECOND).contains(&(pair[1] - pair[0]))).count();
+        assert!((60..=66).contains(&(400 * short / due.len())), "{short}");
     }
 
     #[test]

@@ -1,16 +1,21 @@
 //! The temporary directory in which servers are started, and its disk.
 
 use std::fs::File;
+use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use steadfast_cli::launch::{ScratchDir, ServerStartupWaitError, block_until_ready};
 
 use super::process::{BenchServerProcess, self_subcommand};
+use super::zones::{PROBE_TIME, ZoneDelays};
 use crate::clock;
 use crate::error::BenchError;
+use crate::numbers::sanitize_for_terminal;
 use crate::tally::new_latency_histogram;
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,12 +25,13 @@ const IN_MEMORY_FS_TYPES: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 #[derive(Debug)]
 pub(crate) struct BenchScratchSpace<'a> {
     scratch: ScratchDir,
+    pub(crate) delays: ZoneDelays,
     /// Set to interrupt everything.
     pub(crate) stop: &'a AtomicBool,
 }
 
 /// How long the disk takes for a sync.
-#[derive(Clone, Copy, Debug, serde::Serialize)]
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct DiskSyncProbePercentiles {
     pub(crate) sync_p50_us: f64,
     pub(crate) sync_p99_us: f64,
@@ -44,36 +50,39 @@ impl<'a> BenchScratchSpace<'a> {
             let what = format!("{} is in memory, so no write would wait for a disk", parent.display());
             return Err(BenchError::usage(what, "choose a directory on a disk with --dir DIR"));
         }
-        Ok(Self { scratch, stop })
+        Ok(Self { scratch, delays: ZoneDelays::default(), stop })
     }
 
-    /// Measures how long the disk takes for a sync of 4 KiB in a file that is there already, as a log does it.
+    /// Measures how long a sync takes a server.
     pub(crate) fn measure_disk_sync(&self) -> Result<DiskSyncProbePercentiles, BenchError> {
-        const BLOCK_BYTES: usize = 4096;
-        const BLOCKS: u64 = 1_000;
-        let path = self.scratch.path().join("probe");
-        let probe = || {
-            let file = File::create(&path)?;
-            for block in 0..BLOCKS {
-                file.write_all_at(&[0; BLOCK_BYTES], block * BLOCK_BYTES as u64)?;
-            }
-            file.sync_all()?;
-            let mut times = new_latency_histogram();
-            for block in 0..BLOCKS {
-                file.write_all_at(&[1; BLOCK_BYTES], block * BLOCK_BYTES as u64)?;
-                let before = clock::now();
-                file.sync_data()?;
-                times.saturating_record(clock::now() - before);
-            }
-            std::fs::remove_file(&path)?;
-            Ok(times)
+        if self.delays.sync_time.is_none() {
+            return probe_syncs(self.scratch.path());
+        }
+        let mut probe = self_subcommand("probe-syncs");
+        probe.arg(self.scratch.path());
+        let failed = |why: &str| {
+            let what =
+                format!("strace cannot delay syncs, so nothing was measured: {}", sanitize_for_terminal(why.trim()));
+            BenchError::usage(what, "install strace and allow ptrace, or leave out --sync-time")
         };
-        let times = probe().map_err(|error: std::io::Error| {
-            let what = format!("I/O error under {}: {error}", self.scratch.path().display());
-            BenchError::unexpected(what, "choose a directory on another disk with --dir DIR")
-        })?;
-        let us = |quantile| times.value_at_quantile(quantile) as f64 / 1e3;
-        Ok(DiskSyncProbePercentiles { sync_p50_us: us(0.5), sync_p99_us: us(0.99) })
+        let ended = self.delays.with_slow_syncs(probe).output().map_err(|error| failed(&error.to_string()))?;
+        serde_json::from_slice(&ended.stdout).map_err(|_no_result| failed(&String::from_utf8_lossy(&ended.stderr)))
+    }
+
+    /// Returns the addresses at which servers reach each other, given those at which they listen.
+    pub(super) fn relays_to(&self, addresses: &[SocketAddr]) -> Result<Vec<SocketAddr>, BenchError> {
+        let relays: io::Result<_> = addresses.iter().map(|address| self.delays.relay_to(*address)).collect();
+        relays.map_err(|error| BenchError::unexpected(format!("a relay cannot start: {error}"), "try again"))
+    }
+
+    /// Starts a server whose files are in `folder`.
+    pub(super) fn start(
+        &self,
+        name: String,
+        command: Command,
+        folder: &Path,
+    ) -> Result<BenchServerProcess, BenchError> {
+        BenchServerProcess::start(name, self.delays.with_slow_syncs(command), folder)
     }
 
     pub(super) fn server_dir(&self, name: &str) -> PathBuf {
@@ -108,4 +117,33 @@ impl<'a> BenchScratchSpace<'a> {
         }
         Ok(())
     }
+}
+
+/// Measures how long the disk under `dir` takes for a sync of 4 KiB in a file that is there already, as a log does it.
+pub(crate) fn probe_syncs(dir: &Path) -> Result<DiskSyncProbePercentiles, BenchError> {
+    const BLOCK_BYTES: usize = 4096;
+    const BLOCKS: u64 = 1_000;
+    let path = dir.join("probe");
+    let probe = || {
+        let file = File::create(&path)?;
+        for block in 0..BLOCKS {
+            file.write_all_at(&[0; BLOCK_BYTES], block * BLOCK_BYTES as u64)?;
+        }
+        file.sync_all()?;
+        let (mut times, end) = (new_latency_histogram(), clock::now() + PROBE_TIME);
+        for block in (0..BLOCKS).take_while(|_| clock::now() < end) {
+            file.write_all_at(&[1; BLOCK_BYTES], block * BLOCK_BYTES as u64)?;
+            let before = clock::now();
+            file.sync_data()?;
+            times.saturating_record(clock::now() - before);
+        }
+        std::fs::remove_file(&path)?;
+        Ok(times)
+    };
+    let times = probe().map_err(|error: io::Error| {
+        let what = format!("I/O error under {}: {error}", dir.display());
+        BenchError::unexpected(what, "choose a directory on another disk with --dir DIR")
+    })?;
+    let us = |quantile| times.value_at_quantile(quantile) as f64 / 1e3;
+    Ok(DiskSyncProbePercentiles { sync_p50_us: us(0.5), sync_p99_us: us(0.99) })
 }

@@ -47,6 +47,7 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
     let addresses = free_addresses(5 * spec.nodes)?;
     let nth = |kind: usize| &addresses[kind * usize::from(spec.nodes)..][..spec.nodes.into()];
     let [http, peer, redis, cluster, memcached] = [0, 1, 2, 3, 4].map(nth);
+    let advertised = site.relays_to(peer)?;
     let certs = site.server_dir(&spec.name).display().to_string();
     let (ca, mut settings) = (format!("{certs}/ca.pem"), settings_variables(spec, Path::new(&certs))?);
     let mut connect = vec!["--endpoint".to_owned(), format!("http://{}", http[0])];
@@ -67,6 +68,7 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
         let mut command = steadfast_command(&program);
         command.args(node_start_args(&folder.join("data"), http[node], peer[node], None));
         // As variables, so a wrapper script can drop those that an older release does not know.
+        command.env("STEADFAST_ADVERTISE_PEER", advertised[node].to_string());
         command.env("STEADFAST_REDIS", redis[node].to_string());
         command.env("STEADFAST_REDIS_CLUSTER", cluster[node].to_string());
         command.envs(spec.has_memcached_port.then(|| ("STEADFAST_MEMCACHED", memcached[node].to_string())));
@@ -75,7 +77,7 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
             command.env_remove(format!("STEADFAST_{}", key.to_ascii_uppercase()));
         }
         command.envs(settings.clone());
-        servers.push(BenchServerProcess::start(name, command, &folder)?);
+        servers.push(site.start(name, command, &folder)?);
     }
     let endpoints = resolve(http)?;
     site.wait_until(&mut servers, "the nodes should respond", || {
@@ -83,7 +85,7 @@ fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
     })?;
     let (shards, peers) = (
         spec.shards.map_or("auto".to_owned(), |count| count.to_string()),
-        peer.iter().map(|it| format!("--node={it}")),
+        advertised.iter().map(|it| format!("--node={it}")),
     );
     let peers: Vec<_> = peers.collect();
     let mut init = vec!["cluster", "init", "--shards", &shards];
@@ -144,17 +146,18 @@ fn start_etcd(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServ
     let program = find_server_program(spec)?;
     let addresses = free_addresses(6)?;
     let url = |n: usize| format!("http://{}", addresses[n]);
-    let members: Vec<_> = (0..3).map(|n| format!("m{n}={}", url(3 + n))).collect();
+    let advertised: Vec<_> = site.relays_to(&addresses[3..])?.iter().map(|it| format!("http://{it}")).collect();
+    let members: Vec<_> = advertised.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect();
     let mut servers = Vec::new();
-    for n in 0..3 {
+    for (n, advertised) in advertised.iter().enumerate() {
         let name = format!("{} m{n}", spec.name);
         let (folder, client, peer) = (site.server_dir(&name), url(n), url(3 + n));
         let mut command = die_with_parent_command(&program);
         command.args(["--name", &format!("m{n}"), "--data-dir"]).arg(folder.join("data"));
         command.args(["--initial-cluster", &members.join(",")]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        servers.push(BenchServerProcess::start(name, command, &folder)?);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", advertised]);
+        servers.push(site.start(name, command, &folder)?);
     }
     let endpoints = parse_endpoints(&addresses[..3])?;
     site.wait_until(&mut servers, "all members of etcd should be healthy", || {
@@ -167,6 +170,7 @@ fn start_etcd(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServ
 fn start_redis(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>, replicas: u16) -> StartServersResult {
     let program = find_server_program(spec)?;
     let addresses = free_addresses(1 + replicas)?;
+    let primary = site.relays_to(&addresses[..1])?[0];
     let is_kept = if replicas == 0 { "no" } else { "yes" };
     let mut servers = Vec::new();
     for (n, address) in addresses.iter().enumerate() {
@@ -180,9 +184,9 @@ fn start_redis(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>, replicas: u
             command.args(["--maxmemory", &bytes.to_string(), "--maxmemory-policy", &format!("allkeys-{policy}")]);
         }
         if 0 < n {
-            command.args(["--replicaof", "127.0.0.1", &addresses[0].port().to_string()]);
+            command.args(["--replicaof", "127.0.0.1", &primary.port().to_string()]);
         }
-        servers.push(BenchServerProcess::start(name, command, &folder)?);
+        servers.push(site.start(name, command, &folder)?);
     }
     let endpoints = parse_endpoints(&addresses[..1])?;
     site.wait_until(&mut servers, "all replicas of Redis should be online", || {
@@ -200,7 +204,7 @@ fn start_memcached(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> Star
     // Only root needs to name a user. Memory is taken as it is used, so a load that needs all its keys gets plenty.
     let limit_mib = spec.data_bytes_max.map_or(65_536, |bytes| bytes >> 20);
     command.args(["--user", "root", "--memory-limit", &limit_mib.to_string()]);
-    let mut servers = vec![BenchServerProcess::start(spec.name.clone(), command, &site.server_dir(&spec.name))?];
+    let mut servers = vec![site.start(spec.name.clone(), command, &site.server_dir(&spec.name))?];
     site.wait_until(&mut servers, "memcached should listen", || {
         TcpStream::connect(addresses[0]).map(drop).map_err(|error| error.to_string())
     })?;
@@ -212,7 +216,7 @@ fn start_bare_server(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> St
     let program = find_server_program(spec)?;
     let (addresses, mut command) = (free_addresses(1)?, die_with_parent_command(&program));
     command.arg(addresses[0].to_string());
-    let mut servers = vec![BenchServerProcess::start(spec.name.clone(), command, &site.server_dir(&spec.name))?];
+    let mut servers = vec![site.start(spec.name.clone(), command, &site.server_dir(&spec.name))?];
     let endpoints = parse_endpoints(&addresses)?;
     site.wait_until(&mut servers, "the bare server should respond", || {
         endpoints[0].http_request("/livez", None, "").map(drop)

@@ -97,7 +97,7 @@ pub(crate) struct NodeInner {
     pub(crate) crossing_scripts: CrossShardScripts,
     pub(crate) views: ViewStore,
     pub(crate) consumer_polls: keys::consumer_polls::ConsumerPolls,
-    pub(crate) waiters: keys::blocking::waiters::WaiterCensus,
+    pub(crate) waiters: Arc<keys::blocking::waiters::WaiterCensus>,
     pub(crate) bulk_writes: keys::bulk_writes::BulkWritePacer,
     pub(crate) rounds: keys::rounds::OpenRounds,
     pub(crate) large_replies: LargeReplyLimiter,
@@ -134,6 +134,11 @@ impl Node {
     /// Returns a node whose writes all have these modifiers.
     pub fn with_modifiers(&self, modifiers: WriteModifiers) -> Self {
         Self { modifiers: Some(modifiers.into()), ..self.clone() }
+    }
+
+    /// Whether a round trip to a majority takes long enough to be worth saving by extra work, as between zones.
+    pub fn are_peers_far(&self) -> bool {
+        self.inner.ctx.are_peers_far()
     }
 
     /// Returns the zone that the cluster map records for this node, if any.

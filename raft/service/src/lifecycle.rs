@@ -36,6 +36,7 @@ use super::events::watch::ChangeFeed;
 use super::keys::large_replies::LargeReplyLimiter;
 use super::keys::views::ViewStore;
 use super::{Node, NodeInner, dispatch, settings};
+use crate::keys::blocking::waiters::WaiterCensus;
 use crate::keys::rounds::OpenRounds;
 
 /// How long a node that stops waits for its replicas and its disk at the very end.
@@ -212,6 +213,8 @@ impl NodeInner {
             Arc::clone(&monitor),
         ));
         let feed = Arc::new(ChangeFeed::new(ctx(), replicas()));
+        let waiters = Arc::new(WaiterCensus::default());
+        replicas().waits.set_remote_waiters(Arc::<WaiterCensus>::clone(&waiters));
         let bootstrap = ClusterBootstrapper::new(ctx(), replicas(), Arc::clone(&router), Arc::clone(&membership));
         Self {
             bootstrap,
@@ -231,7 +234,7 @@ impl NodeInner {
             bulk_writes: Default::default(),
             large_replies: LargeReplyLimiter::default(),
             consumer_polls: Default::default(),
-            waiters: Default::default(),
+            waiters,
             probe: Default::default(),
             sessions_transfer_term: Default::default(),
             inspection_handlers: Default::default(),
@@ -299,7 +302,7 @@ impl NodeInner {
         self.spawn(async |inner| Node::new(inner).sessions().run_key_pruning().await);
         self.spawn(super::status::masters::run_master_choice);
         self.spawn(super::keys::flush::run_scheduled_flushes);
-        self.spawn(async |inner| super::census::run_census(&inner.waiters, &inner.ctx).await);
+        self.spawn(async |inner| super::census::run_census(&*inner.waiters, &inner.ctx).await);
         self.spawn(super::events::pubsub::notifications::run_setting_upkeep);
         self.spawn(async |inner| inner.monitor.fitness.run().await);
     }

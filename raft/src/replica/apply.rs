@@ -94,7 +94,7 @@ impl StateMachineAdapter {
             let indirect_bytes = entry.map_or(0, |entry| retained_indirectly(&content.state, entry));
             let ApplyOutcome { replies, mut changes } = self.replica.apply_entry(&committed, &mut content);
             if responder.is_some() {
-                self.replica.count_lookups(std::mem::take(&mut changes.lookups), &content.state);
+                self.replica.note_changes_as_leader(&mut changes, &content.state);
             }
             self.replica.hashes.keep_if_asked(&committed, &content);
             self.replica.record_outcomes(&committed, &replies);
@@ -132,7 +132,7 @@ impl StateMachineAdapter {
         let apply = move || {
             let ApplyOutcome { replies, mut changes } = replica.apply_entry(&committed, &mut content);
             if has_clients {
-                replica.count_lookups(std::mem::take(&mut changes.lookups), &content.state);
+                replica.note_changes_as_leader(&mut changes, &content.state);
             }
             let before = std::mem::replace(&mut *replica.write_content(), content.clone());
             replica.hashes.keep_if_asked(&committed, &content);

@@ -12,6 +12,9 @@ use steadfast_sys::mutant::Mutant;
 /// The longest round trip or sync that lengthens a timeout, so that a stall does not lengthen it without end.
 pub(crate) const DELAY_MAX: Duration = Duration::from_secs(5);
 
+/// From this round trip or sync on, requests wait longer than they compute, and steps are overlapped (decision 56).
+pub(crate) const SLOW_STEP_MIN: Duration = Duration::from_micros(500);
+
 /// The latest [`NodeCondition`]. Every read of a shard may need it, so it has no lock.
 pub type SharedCondition = Arc<ArcSwap<NodeCondition>>;
 
@@ -29,6 +32,15 @@ pub struct NodeCondition {
     pub(crate) delays: BTreeMap<NodeId, NodeDelays>,
     /// The longest round trip to any of those nodes that has lasted.
     pub(crate) slowest_round_trip: Duration,
+    pub(crate) slow_step: Option<SlowStep>,
+}
+
+/// What takes a majority [`SLOW_STEP_MIN`] or longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SlowStep {
+    /// Even the quickest recent ping, as between zones. Syncs may be slow too.
+    RoundTrip,
+    Sync,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,6 +51,10 @@ pub(crate) struct NodeDelays {
 }
 
 impl NodeCondition {
+    pub(crate) fn are_peers_far(&self) -> bool {
+        self.slow_step == Some(SlowStep::RoundTrip)
+    }
+
     /// Lengthens a timeout for a quorum check, which a request may reach by a hop and find behind another.
     pub fn allow_for_round_trips(&self, timeout: Duration) -> Duration {
         if Mutant::FixedReplyTimeouts.is_enabled() {

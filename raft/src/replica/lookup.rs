@@ -221,8 +221,7 @@ impl Shard {
         query: &Q,
         deadline: Instant,
     ) -> Result<ShardResponse<Q::Body>, ShardReadError> {
-        let applied = self.wait_until_applied(self.inner.network.highest_commit_index_sent());
-        tokio::time::timeout_at(deadline, applied).await.or(Err(ShardReadError::Deadline))??;
+        self.confirmed_barrier(deadline).await?;
         let (header, body) = self.read_as_leader(query, None, deadline).await?;
         Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body))
     }
@@ -264,11 +263,11 @@ impl Shard {
         deadline: Instant,
     ) -> Result<Option<ShardResponse<Q::Body>>, ShardReadError> {
         match tokio::time::timeout_at(deadline, self.inner.leases.request()).await {
-            Ok(Ok(true)) => {
-                let (header, body) = self.read_as_leader(query, None, deadline).await?;
+            Ok(Ok(Ok(stamp))) => {
+                let (header, body) = self.read_as_leader(query, stamp, deadline).await?;
                 Ok(Some(ShardResponse::new(header, FreshnessGuarantee::Lease, body)))
             }
-            Ok(Ok(false)) => Ok(None),
+            Ok(Ok(Err(_no_lease))) => Ok(None),
             Ok(Err(CoalescingError::Overloaded)) => Err(ShardReadError::Overloaded),
             Ok(Err(CoalescingError::Closed)) => Err(ShardReadError::Halted),
             Err(_elapsed) => Err(ShardReadError::Deadline),
@@ -282,6 +281,12 @@ impl Shard {
             Ok(confirmed) => Ok(confirmed?),
             Err(_elapsed) => Err(ShardReadError::Deadline),
         }
+    }
+
+    /// Does the same for a call that a majority has already [confirmed](Self::has_majority_with).
+    pub(crate) async fn confirmed_barrier(&self, deadline: Instant) -> Result<(), ShardReadError> {
+        let applied = self.wait_until_applied(self.inner.network.highest_commit_index_sent());
+        Ok(tokio::time::timeout_at(deadline, applied).await.or(Err(ShardReadError::Deadline))??)
     }
 
     /// Reads the local state. Times are this replica's estimate of the present, but only the log makes anything expire.

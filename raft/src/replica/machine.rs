@@ -20,6 +20,7 @@ use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::LogCommandReply;
+use steadfast_state::entry::session::is_session_wakeup_key;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::{AppliedKeyChanges, access_stats};
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
@@ -92,6 +93,8 @@ pub struct SharedReplicaState {
     pub(super) is_stopped: AtomicBool,
     /// Whether a slow entry or a snapshot is being applied, which takes any replica long.
     pub(super) is_in_long_work: AtomicBool,
+    /// Whether the entry that this leader has just applied is awaited on other nodes.
+    pub(super) has_news_for_followers: AtomicBool,
     pub(super) hashes: StateHashes,
     marks: KeptMarks,
     journal: Mutex<Option<WriteJournal>>,
@@ -163,6 +166,7 @@ impl SharedReplicaState {
             halted: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
             is_in_long_work: AtomicBool::new(false),
+            has_news_for_followers: AtomicBool::new(false),
             hashes: StateHashes::default(),
             thread,
             waits: KeyWaitQueues::default(),
@@ -309,6 +313,14 @@ impl SharedReplicaState {
     pub(super) fn record_outcomes(&self, committed: &CommittedEntry, replies: &[LogCommandReply]) {
         if !committed.tags.is_empty() {
             self.lock_outcomes().record(&committed.tags, replies);
+        }
+    }
+
+    /// Notes what only the leader that has proposed an entry needs of its changes.
+    pub(super) fn note_changes_as_leader(&self, changes: &mut AppliedKeyChanges, state: &ShardStateMachine) {
+        self.count_lookups(std::mem::take(&mut changes.lookups), state);
+        if changes.wakeups.iter().any(is_session_wakeup_key) || self.waits.are_awaited_elsewhere(&changes.keys) {
+            self.has_news_for_followers.store(true, Ordering::Relaxed);
         }
     }
 

@@ -190,7 +190,7 @@ struct ShardInner {
     long_reads: Arc<Semaphore>,
     /// Held while scripts are tried on a copy of the state.
     script_trial: Arc<tokio::sync::Mutex<()>>,
-    leases: CoalescingQueue<bool>,
+    leases: CoalescingQueue<read::linearizable::ReadConfirmResult>,
     indexes: CoalescingQueue<Option<ReadIndexResponse>>,
     freshness: StalenessTracker,
     network: ReplicaNetwork,
@@ -263,7 +263,7 @@ impl Shard {
             Arc::clone(&time),
             Arc::clone(&counts),
             parts.pacer,
-            (Arc::clone(&eviction), network.clone()),
+            (Arc::clone(&eviction), network.clone(), log.clone()),
         );
         let shard = Self {
             inner: Arc::new(ShardInner {

@@ -11,8 +11,9 @@
 //! The queues are the node's, so a waiter keeps its place when its shard is split or merged. Without waiters, an entry costs only atomic loads.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::fmt::Debug;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use steadfast_codec::types::{Key, Slot};
@@ -30,6 +31,12 @@ struct KeyWaitQueuesInner {
     /// The waiters that are single requests.
     single_requests: AtomicUsize,
     by_key: Mutex<BTreeMap<Key, Vec<Arc<Notify>>>>,
+    elsewhere: OnceLock<Arc<dyn RemoteWaiters>>,
+}
+
+/// What a node knows of the waiters on other nodes. Their replicas wake them only once they hear of a commit.
+pub trait RemoteWaiters: Debug + Send + Sync {
+    fn wait_for_any(&self, keys: &[Key]) -> bool;
 }
 
 /// A registration in a key's wait queue, removed on drop.
@@ -59,6 +66,15 @@ impl KeyWaitQueues {
             let expired = events.iter().filter(|event| event.effect == KeyEffect::Expired);
             self.wake(&expired.map(|event| event.key.clone()).collect::<Vec<_>>());
         }
+    }
+
+    /// Says who knows the waiters on other nodes. The first that is named stays.
+    pub fn set_remote_waiters(&self, waiters: Arc<dyn RemoteWaiters>) {
+        self.0.elsewhere.get_or_init(|| waiters);
+    }
+
+    pub(super) fn are_awaited_elsewhere(&self, keys: &[Key]) -> bool {
+        self.0.elsewhere.get().is_some_and(|waiters| waiters.wait_for_any(keys))
     }
 
     /// Returns how many waiters are single requests.
@@ -109,7 +125,7 @@ impl Drop for KeyWaitRegistration {
     }
 }
 
-impl std::fmt::Debug for KeyWaitRegistration {
+impl Debug for KeyWaitRegistration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("KeyWaitLocation").field("key", &self.key).finish_non_exhaustive()
     }

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use steadfast_codec::types::{LeaderTerm, LogPosition, LogTime, ReleaseVersion, Revision};
-use steadfast_codec::{layout, limits};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, layout, limits};
 use steadfast_state::commands::cross_shard::workspace::Workspace;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::runtime;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Shard;
 use super::write::hold::Hold;
@@ -33,6 +33,20 @@ pub(crate) struct HoldOptions {
     pub(crate) release: ReleaseVersion,
     /// The time after which the leader resumes its writes in any case.
     pub(crate) hold_time: Duration,
+    /// Whether the state may include entries in flight. Only a leader on the coordinator's node is told, since another
+    /// node's replica would have to wait for those entries all the same.
+    pub(crate) may_look_ahead: bool,
+}
+
+/// A flag that is false once it has crossed the network.
+struct LocalFlag;
+
+impl CustomFieldCodec<bool> for LocalFlag {
+    fn put(&self, _flag: &bool, _out: &mut impl ByteSink) {}
+
+    fn get(&self, _input: &mut impl ByteSource) -> Result<bool, DecodeError> {
+        Ok(false)
+    }
 }
 
 /// A leader's word to the coordinator of a commit across shards that it has paused its shard's writes, and at which
@@ -48,7 +62,7 @@ pub struct HoldGrant {
     pub time: LogTime,
 }
 
-layout!(struct HoldOptions { coordinator, release, hold_time: steadfast_codec::MILLIS32 });
+layout!(struct HoldOptions { coordinator, release, hold_time: steadfast_codec::MILLIS32, may_look_ahead: LocalFlag });
 layout!(struct HoldGrant { token, position, revision, time });
 
 /// The copies of its shard that a leader keeps for requests across shards, by the token that names each pause of its
@@ -67,6 +81,8 @@ struct HeldWorkspace {
     coordinator: LeaderTerm,
     /// `None`: the shard has resumed its writes, and the workspace is only read.
     hold: Option<Hold>,
+    /// The state at which the writes paused. Its last entries may still be in flight.
+    state: ShardStateMachine,
     workspace: Workspace,
     /// Whether requests have run on the workspace, which may then own much memory that the shard does not share.
     has_run: bool,
@@ -77,7 +93,7 @@ impl Shard {
     /// Pauses the shard's writes, and copies its state for requests across shards. `None`: this replica does not lead,
     /// or stayed busy.
     pub(crate) async fn hold_with_workspace(&self, options: HoldOptions, deadline: Instant) -> Option<HoldGrant> {
-        let (hold, content) = self.hold(options.hold_time, deadline).await?;
+        let (hold, content) = self.request_hold(options.hold_time, options.may_look_ahead, deadline).await?;
         let token = runtime::task_rng().random();
         let revision = content.state.revision();
         let grant = HoldGrant { token, position: hold.position, revision, time: hold.time };
@@ -87,6 +103,7 @@ impl Shard {
         let held = HeldWorkspace {
             coordinator: options.coordinator,
             hold: Some(hold),
+            state: content.state,
             workspace,
             has_run: false,
             used_at: Instant::now(),
@@ -98,11 +115,20 @@ impl Shard {
     /// Returns a copy of this replica's state, for requests across shards to run on. `None`: this replica is at another
     /// entry than `grant`.
     pub(crate) async fn copy_workspace(&self, grant: HoldGrant, release: ReleaseVersion) -> Option<Workspace> {
+        if let Some(held) = self.inner.workspaces.held.lock().get(&grant.token) {
+            return Some(held.state.workspace(grant.time, release));
+        }
         let mut progress = self.watch_progress();
         let reached = progress.wait_for(|it| it.position.is_some_and(|it| grant.position.index <= it.index));
         timeout(CATCH_UP_TIMEOUT, reached).await.ok()?.ok()?;
         let content = self.read_applied_state();
         (content.position == Some(grant.position)).then(|| content.state.workspace(grant.time, release))
+    }
+
+    /// Returns whether this replica has applied all that the state of `grant` includes, by `deadline`.
+    pub(crate) async fn wait_for_held_entries(&self, grant: &HoldGrant, deadline: Instant) -> bool {
+        let is_held_here = self.inner.workspaces.held.lock().contains_key(&grant.token);
+        !is_held_here || timeout_at(deadline, self.wait_until_applied(grant.position.index)).await == Ok(Ok(()))
     }
 
     /// Answers a coordinator's request to the shard's copy named `token`, off the runtime. `None`: the copy is gone.
@@ -124,13 +150,14 @@ impl Shard {
 
     /// Drops the shard's copy named `token`, and returns its pause of the shard's writes, unless that has lapsed.
     pub(crate) fn close_workspace(&self, token: u64) -> Option<Hold> {
-        let HeldWorkspace { hold, mut workspace, has_run, .. } = self.inner.workspaces.held.lock().remove(&token)?;
+        let HeldWorkspace { hold, state, mut workspace, has_run, .. } =
+            self.inner.workspaces.held.lock().remove(&token)?;
         if has_run {
             self.count_lookups(workspace.take_lookups());
         }
         let hold = hold.filter(Hold::is_intact);
         if has_run || hold.is_none() {
-            self.inner.replica.blocking_thread().drop_in_background(workspace);
+            self.inner.replica.blocking_thread().drop_in_background((state, workspace));
         }
         hold
     }

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A round takes what waits and then sends, so no read joins frames that are on their way. Rounds
-//! follow each other; one that hangs because a peer is silent holds the next up for
+//! follow each other, but a few overlap if the peers are far. One that hangs for a silent peer holds the next up for
 //! [`ROUND_BLOCK_MAX`] only, and goes on beside it with the groups that are still undecided. What makes
 //! a peer's word count stands in [`crate::replica::read::confirm`].
 //!
@@ -20,7 +20,6 @@
 //! ```
 
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -28,6 +27,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
 use steadfast_codec::layout;
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ReplicaId, Vote};
 use steadfast_io::transport::call::{PeerCall, PeerCallError, PendingCall};
@@ -44,6 +44,8 @@ pub const CONFIRM_LEADERSHIP: PeerCall<VoteConfirmRequests, Vec<bool>> =
 
 /// Longest time that an unfinished quorum check for linearizable reads holds the next check up.
 const ROUND_BLOCK_MAX: Duration = Duration::from_millis(10);
+/// Most quorum checks at once. With more, a read would hardly wait less, and each check would serve fewer.
+const OVERLAPPING_ROUNDS_MAX: usize = 4;
 /// How long the quickest peer may take to confirm reads before all peers are asked.
 const HEDGE_DELAY: Duration = Duration::from_millis(3);
 const FASTEST_PEER_PERIOD: Duration = Duration::from_millis(50);
@@ -60,31 +62,25 @@ pub struct VoteConfirmRequest {
 /// Confirms the reads of all shards that this node leads, in rounds, until the node stops.
 pub fn run_read_confirmer(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut late: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
-        let mut quickest: Option<(NodeId, Instant)> = None;
+        let quickest = Mutex::new(None);
+        let (mut asking, mut late) = (FuturesUnordered::new(), FuturesUnordered::new());
         loop {
+            let overlaps = router.ctx.are_peers_far() && !Mutant::ReadJoinsRound.is_enabled();
+            let rounds_max = if overlaps { OVERLAPPING_ROUNDS_MAX } else { 1 };
             tokio::select! {
                 biased;
-                Some(()) = late.next() => continue,
-                () = router.replicas.wait_until_a_read_is_queued() => {}
-            }
-            let taken = router.replicas.take_pending_reads();
-            if taken.is_empty() {
-                continue;
-            }
-            let mut round = ReadConfirmRound::new(&router, taken);
-            {
-                let mut settling = pin!(round.query_peers(&router, &mut quickest));
-                loop {
-                    tokio::select! {
-                        biased;
-                        () = &mut settling => break,
-                        Some(()) = late.next() => {}
+                Some(round) = asking.next() => {
+                    if !ReadConfirmRound::is_decided(&round) {
+                        late.push(round.await_late_acks_or_fall_back().boxed());
                     }
+                    continue;
                 }
+                Some(()) = late.next() => continue,
+                () = router.replicas.wait_until_a_read_is_queued(), if asking.len() < rounds_max => {}
             }
-            if !round.is_decided() {
-                late.push(round.await_late_acks_or_fall_back().boxed());
+            let taken = router.replicas.take_pending_reads(rounds_max);
+            if !taken.is_empty() {
+                asking.push(ReadConfirmRound::new(&router, taken).query_peers(&router, &quickest));
             }
         }
     })
@@ -135,21 +131,22 @@ impl ReadConfirmRound {
 
     /// Asks the quickest peer if it completes every quorum, and else all. Waits for answers as long as the next quorum
     /// check may be delayed.
-    async fn query_peers(&mut self, router: &RequestRouter, quickest: &mut Option<(NodeId, Instant)>) {
-        let began = Instant::now();
-        if let Some((node, since)) = *quickest
+    async fn query_peers(mut self, router: &RequestRouter, quickest: &Mutex<Option<(NodeId, Instant)>>) -> Self {
+        let (began, known) = (Instant::now(), *quickest.lock());
+        if let Some((node, since)) = known
             && began < since + FASTEST_PEER_PERIOD
             && self.undecided.iter().all(|(_, check)| check.would_reach_quorum_with(node))
         {
             self.send_requests(router, |to| to == node);
             self.collect_responses(began + HEDGE_DELAY).await;
             if self.undecided.is_empty() {
-                return;
+                return self;
             }
         }
         self.send_requests(router, |_| true);
         self.collect_responses(began + ROUND_BLOCK_MAX).await;
-        *quickest = self.confirmed_by.map(|node| (node, began));
+        *quickest.lock() = self.confirmed_by.map(|node| (node, began));
+        self
     }
 
     fn send_requests(&mut self, router: &RequestRouter, to: impl Fn(NodeId) -> bool) {

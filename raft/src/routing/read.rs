@@ -137,7 +137,7 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
         true
     }
 
-    fn is_client_read(&self) -> bool {
+    fn sends_vote(&self) -> bool {
         true
     }
 
@@ -225,7 +225,7 @@ impl ShardRequest for ShardKeyScanRequest {
         true
     }
 
-    fn is_client_read(&self) -> bool {
+    fn sends_vote(&self) -> bool {
         true
     }
 
@@ -274,6 +274,24 @@ impl ShardRequest for ClusterMapVersionRequest {
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<SlotMapEpoch> {
         shard.linearizable_barrier(deadline).await.map_err(|failure| router.map_read_error(shard, failure))?;
+        Ok(shard.read_applied_state().state.cluster_map().version())
+    }
+
+    fn sends_vote(&self) -> bool {
+        true
+    }
+
+    async fn serve_with_vote(
+        &self,
+        router: &RequestRouter,
+        shard: &Shard,
+        sender: Option<StoredVote>,
+        deadline: Instant,
+    ) -> AttemptResult<SlotMapEpoch> {
+        if !sender.is_some_and(|sender| shard.has_majority_with(sender)) {
+            return self.serve(router, shard, deadline).await;
+        }
+        shard.confirmed_barrier(deadline).await.map_err(|failure| router.map_read_error(shard, failure))?;
         Ok(shard.read_applied_state().state.cluster_map().version())
     }
 }

@@ -80,8 +80,8 @@ pub trait ShardRequest: ShardCodec + Send + Sync + Sized {
         false
     }
 
-    /// Whether the request is a client's read, which takes this node's vote along to its leader.
-    fn is_client_read(&self) -> bool {
+    /// Whether the request is a read that takes this node's vote along to its leader.
+    fn sends_vote(&self) -> bool {
         false
     }
 

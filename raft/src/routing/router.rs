@@ -290,7 +290,7 @@ impl RequestRouter {
         let Some(peer) = self.ctx.transport().peer(node) else {
             return Err(ServeAttemptError::Retry(None));
         };
-        let sends_vote = request.is_client_read() && target.table.cluster_map().release().has(Feature::VotesWithReads);
+        let sends_vote = request.sends_vote() && target.table.cluster_map().release().has(Feature::VotesWithReads);
         let sender_vote = target.local_replica.as_ref().filter(|_| sends_vote).and_then(Shard::stored_vote);
         let mut body = forward::encode_request(request, RequestHeader { time_left, sender_vote });
         if BODY_BYTES_MAX < body.len() {

@@ -94,6 +94,8 @@ mutants! {
     ScriptIgnoresLocks "script-ignores-locks" "on a single shard, a script uses keys that a commit has locked"
     DeadlineNotShifted "deadline-not-shifted" "a key that changes shards keeps its deadline, whatever their clocks"
     PipelineReordered "pipeline-reordered" "the commands of a pipeline keep their order only within each shard"
+    TransactionDivided "transaction-divided" "the commands of a pipelined transaction are committed one by one"
+    WindowIgnored "window-ignored" "scripts and holds get a state without the entries that are in flight"
     ReleaseRunsAgain "release-runs-again" "a lock's release that is repeated with its idempotency key runs again"
     EphemeralKeysNotPruned "ephemeral-keys-not-pruned" "deleted ephemeral keys keep their room in the table"
     TrackingIgnoresDatabase "tracking-ignores-database" "tracking names keys of databases closed to the user"

@@ -23,6 +23,12 @@ use super::record::WalRecord;
 use super::space::GroupsDueForSnapshot;
 use super::tail::WalSegmentAppender;
 
+/// Before a sync that takes this long, the writer waits for other groups' entries.
+const SLOW_SYNC_MIN: Duration = Duration::from_millis(1);
+/// It waits so long, and again while further records come.
+const GROUP_WAIT: Duration = Duration::from_micros(50);
+const GROUP_WAITS_MAX: usize = 4;
+
 /// Owns the files of a log. Runs as a thread in production and as a task in simulation, until the log is closed or its
 /// last handle is dropped; then it writes and syncs what is queued, and an empty batch that records that sync.
 pub struct WalWriter {
@@ -34,6 +40,8 @@ pub struct WalWriter {
     /// Bytes that are written and still count as queued, until free space is measured again.
     written_bytes: usize,
     callbacks: Vec<SyncCallback>,
+    /// A bit for each of the last syncs, which is set if it had entries of several groups.
+    shared_syncs: u8,
     /// Whether the last write failed for lack of space.
     is_stuck: bool,
     snapshot_demand: watch::LatestValueSender<GroupsDueForSnapshot>,
@@ -88,6 +96,7 @@ impl WalWriter {
             records: Vec::new(),
             written_bytes: 0,
             callbacks: Vec::new(),
+            shared_syncs: 0,
             is_stuck: false,
             snapshot_demand,
             caches,
@@ -125,7 +134,10 @@ impl WalWriter {
             let item = match self.next_request_or_preallocate()? {
                 Some(item) => item,
                 None => match self.queue.blocking_recv() {
-                    Some(item) => item,
+                    Some(item) => {
+                        self.wait_for_other_groups(&item);
+                        item
+                    }
                     None => return self.shutdown(),
                 },
             };
@@ -179,6 +191,22 @@ impl WalWriter {
         }
     }
 
+    /// Lets the entries that several shards propose together share a slow sync, although the first has woken the writer.
+    #[expect(clippy::disallowed_methods, reason = "it is the log's own thread")]
+    fn wait_for_other_groups(&self, first: &WalWriterRequest) {
+        let is_awaited = matches!(first, WalWriterRequest::Record(_, _, Some(_)));
+        if !is_awaited || self.shared_syncs == 0 || self.tail.gauges.disk_calls.waits().lasting < SLOW_SYNC_MIN {
+            return;
+        }
+        for _ in 0..GROUP_WAITS_MAX {
+            let queued = self.queue.len();
+            std::thread::sleep(GROUP_WAIT);
+            if self.queue.len() == queued {
+                return;
+            }
+        }
+    }
+
     fn begin_disk_call(&self) -> OpenDiskCall {
         self.tail.gauges.disk_calls.begin()
     }
@@ -205,6 +233,11 @@ impl WalWriter {
         match item {
             WalWriterRequest::Record(record, change, done) => {
                 self.written_bytes = self.gather_batch(record, change, done);
+                let group_of = |it: &WalRecord| if let WalRecord::Append(group, _) = it { Some(*group) } else { None };
+                let mut groups = self.records.iter().filter_map(group_of);
+                if let Some(first) = groups.next() {
+                    self.shared_syncs = self.shared_syncs << 1 | u8::from(groups.any(|other| other != first));
+                }
             }
             WalWriterRequest::SnapshotCoverage(group, saved) => {
                 lock_or_panic(&self.tail.archive).index.record_snapshot(group, saved);

@@ -82,6 +82,7 @@ struct ThreadRounds(Mutex<Vec<Arc<SharedRound>>>);
 struct RoundKind {
     shard: ShardId,
     is_write: bool,
+    is_by_lease: bool,
     forwarding: ForwardingMode,
 }
 
@@ -190,7 +191,7 @@ impl<'a> KeysHandle<'a> {
     fn round_kind(self, client: &ClientCalls, bytes: usize, consistency: ReadConsistency) -> Option<RoundKind> {
         let (first, others) = client.summaries.split_first()?;
         let is_ordinary = client.summaries.iter().all(|it| it.is_ordinary && it.is_write == first.is_write)
-            && (first.is_write || consistency == ReadConsistency::Linearizable)
+            && (first.is_write || !matches!(consistency, ReadConsistency::Stale { .. }))
             && fits_round(MEMBERS_MIN * client.calls.len(), MEMBERS_MIN * bytes)
             // The others would be paced with it.
             && !(first.is_write && bulk_writes::are_large(&client.calls, bytes))
@@ -206,7 +207,8 @@ impl<'a> KeysHandle<'a> {
             {
                 return None;
             }
-            let kind = RoundKind { shard, is_write: first.is_write, forwarding: self.node.forwarding };
+            let is_by_lease = !first.is_write && consistency == ReadConsistency::Lease;
+            let kind = RoundKind { shard, is_write: first.is_write, is_by_lease, forwarding: self.node.forwarding };
             others.iter().all(|it| table.shard_for_slot(it.slot) == Some(shard)).then_some(kind)
         })
     }
@@ -223,7 +225,7 @@ impl<'a> KeysHandle<'a> {
         if !self.node.cluster_has(Feature::SharedRounds) || !kind.is_write && replica.is_sole_voter() {
             return None;
         }
-        let ticket = if kind.is_write { None } else { Some(replica.take_read_ticket()?) };
+        let ticket = if kind.is_write { None } else { Some(kind.take_ticket(&replica)?) };
         let accepted_deadlines = deadline - DEADLINE_SPREAD_MAX..deadline + DEADLINE_SPREAD_MAX;
         Some(Arc::new(SharedRound { kind, replica, ticket, deadline, accepted_deadlines, state: Mutex::default() }))
     }
@@ -261,11 +263,17 @@ fn fits_round(calls: usize, bytes: usize) -> bool {
     calls <= limits::BATCH_CALLS_MAX && bytes <= ROUND_BYTES_MAX
 }
 
+impl RoundKind {
+    fn take_ticket(self, replica: &Shard) -> Option<ReadTicket> {
+        if self.is_by_lease { replica.take_lease_ticket() } else { replica.take_read_ticket() }
+    }
+}
+
 impl SharedRound {
     /// Takes a further member's calls, unless the round is full or its quorum check has begun. Returns their offset.
     fn add<'a>(&self, calls: &mut Vec<RedisCall>, bytes: usize) -> Option<(usize, MemberStage<'a>)> {
         let ticket = match &self.ticket {
-            Some(first) => Some(self.replica.take_read_ticket().filter(|own| own.shares_check_with(first))?),
+            Some(first) => Some(self.kind.take_ticket(&self.replica).filter(|own| own.shares_check_with(first))?),
             None => None,
         };
         let mut state = self.state.lock();
@@ -311,7 +319,14 @@ impl Future for RoundMember<'_> {
             RoundOutcome::Read(_, confirmation) if client.replies.is_empty() => {
                 Some((member.round.replica.clone(), *confirmation))
             }
-            RoundOutcome::Read(served, _) | RoundOutcome::Written(served) => return Poll::Ready(Ok(*served)),
+            RoundOutcome::Read(served, _) => return Poll::Ready(Ok(*served)),
+            RoundOutcome::Written(served) => {
+                // The first member has said so as the round's writer.
+                if 0 < offset {
+                    member.round.replica.note_reply();
+                }
+                return Poll::Ready(Ok(*served));
+            }
             RoundOutcome::Failed(error) => return Poll::Ready(Err(error.clone())),
             RoundOutcome::NotRun => None,
         };

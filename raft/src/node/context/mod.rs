@@ -146,6 +146,10 @@ impl NodeContext {
         *self.memory_refusal.lock()
     }
 
+    pub fn are_peers_far(&self) -> bool {
+        self.condition.load().are_peers_far()
+    }
+
     /// Lengthens a timeout for a quorum check, or another question to peers, by the round trips that were measured.
     pub fn allow_for_round_trips(&self, timeout: Duration) -> Duration {
         self.condition.load().allow_for_round_trips(timeout)

@@ -17,6 +17,9 @@ const BUSY_BYTES_PER_SECOND: f64 = 4e6;
 /// The time over which a link's traffic is measured. Connections count theirs once a second.
 const TRAFFIC_WINDOW: Duration = Duration::from_secs(2);
 
+/// The quickest ping is remembered for at least this long. Among so many, one finds both nodes idle.
+const DISTANCE_WINDOW: Duration = Duration::from_secs(30);
+
 /// One connection to a peer.
 #[derive(Debug)]
 pub(super) struct PingedLink {
@@ -28,6 +31,8 @@ pub(super) struct PingedLink {
     next_ping_at: Instant,
     /// How long the last two pings took, the later one last.
     round_trips: [Duration; 2],
+    /// The quickest pings of the last and the present [`DISTANCE_WINDOW`], and when the latter began.
+    quickest: ([Option<Duration>; 2], Instant),
     lateness: Duration,
     /// When the present window of traffic began, and the link's count of bytes then.
     window: (Instant, u64),
@@ -43,6 +48,7 @@ impl PingedLink {
             open_ping: None,
             next_ping_at: Instant::now(),
             round_trips: Default::default(),
+            quickest: ([None; 2], Instant::now()),
             lateness: Duration::ZERO,
             window: (Instant::now(), carried_bytes(&peer)),
             was_busy: false,
@@ -83,6 +89,10 @@ impl PingedLink {
         let took = sent_at.elapsed();
         self.round_trips = [self.round_trips[1], took];
         self.last_answer = Some((own, theirs));
+        if DISTANCE_WINDOW <= self.quickest.1.elapsed() {
+            self.quickest = ([self.quickest.0[1], None], Instant::now());
+        }
+        self.quickest.0[1] = self.quickest.0[1].into_iter().chain([took]).min();
         // The cap ends a complaint soon after its cause.
         self.lateness = if took <= timely_max || self.is_busy() {
             self.lateness.saturating_sub(LATENESS_RELIEF)
@@ -94,6 +104,11 @@ impl PingedLink {
     /// Takes the round trip of a peer that answers no pings from the exchanges of status.
     pub(super) fn measure_without_pings(&mut self) {
         self.round_trips = [self.peer.min_recent_round_trip().unwrap_or_default(); 2];
+    }
+
+    /// Returns the part of a round trip that no load explains.
+    pub(super) fn distance(&self) -> Duration {
+        self.quickest.0.into_iter().flatten().min().unwrap_or_default()
     }
 
     /// Returns the round trip that has lasted: one slow ping is forgotten when it ends.

@@ -42,7 +42,7 @@ use self::witnesses::{LinkFindings, SlowLinkJudge};
 use super::context::{NodeContext, RoutingTable};
 use super::replicas::LocalReplicas;
 use crate::replica::Shard;
-use crate::replica::condition::{NodeCondition, NodeDelays};
+use crate::replica::condition::{NodeCondition, NodeDelays, SLOW_STEP_MIN, SlowStep};
 
 mod link;
 mod verdict;
@@ -345,7 +345,10 @@ impl<'a> Examination<'a> {
         };
         let own_delays = NodeDelays { round_trip: Duration::ZERO, sync: own.latest_disk_wait };
         let delays = self.links.iter().map(|(node, link)| (*node, delays_of(link)));
+        let sync = self.of_majority(|link| delays_of(link).sync).map(|of_peers| of_peers.max(own_delays.sync));
+        let steps = [(SlowStep::RoundTrip, self.of_majority(PingedLink::distance)), (SlowStep::Sync, sync)];
         ctx.condition.store(Arc::new(NodeCondition {
+            slow_step: steps.into_iter().find(|(_, time)| Some(SLOW_STEP_MIN) <= *time).map(|(step, _)| step),
             declines_leading: own.fitness != Fitness::Fit,
             late_nodes: findings.witnesses_of_late_nodes(),
             is_disk_stalled: symptom == Some(Impairment::Disk) || STALL_TIME <= own.lasting_disk_wait,

@@ -193,9 +193,9 @@ impl LocalReplicas {
         })
     }
 
-    /// Takes the waiting linearizable reads of all shards, for one quorum check.
-    pub(crate) fn take_pending_reads(&self) -> Vec<ReadBatch> {
-        let taken: Vec<_> = self.shards.load().values().filter_map(Shard::take_pending_reads).collect();
+    /// Takes the waiting linearizable reads of all shards, for one quorum check, unless a shard has `checks_max` already.
+    pub(crate) fn take_pending_reads(&self, checks_max: usize) -> Vec<ReadBatch> {
+        let taken: Vec<_> = self.shards.load().values().filter_map(|it| it.take_pending_reads(checks_max)).collect();
         self.pacer.record_read_round(taken.iter().map(ReadBatch::read_count).sum());
         taken
     }

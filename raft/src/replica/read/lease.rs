@@ -37,6 +37,7 @@ use steadfast_sys::clock::Clock;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
+use super::linearizable::ReadConfirmError;
 use crate::replica::Shard;
 
 /// Two clocks read in sequence give an inexact difference. A suspension of the machine this short is well within the
@@ -91,7 +92,9 @@ impl LeaderLeaseChecker {
     pub(crate) async fn run(self) {
         loop {
             let waiting = self.shard.inner.leases.next_batch().await;
-            waiting.respond_all(self.shard.unless_blocked(self.is_lease_valid()).await.unwrap_or(false));
+            let is_valid =
+                self.shard.is_sole_voter() || self.shard.unless_blocked(self.is_lease_valid()).await == Some(true);
+            waiting.respond_all(if is_valid { Ok(self.shard.next_stamp()) } else { Err(ReadConfirmError::NotLeader) });
         }
     }
 

@@ -7,7 +7,7 @@
 //! [`super::confirm`] for when such a round is valid. Otherwise openraft confirms this shard alone.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use openraft::ReadPolicy;
 use steadfast_codec::types::LogTime;
@@ -34,15 +34,14 @@ pub(crate) type ReadConfirmResult = Result<Option<LogTime>, ReadConfirmError>;
 #[derive(Debug)]
 pub struct PendingReadQueue {
     pub(super) queue: CoalescingQueue<ReadConfirmResult>,
-    /// Whether a round of confirmation is running. Only one runs at a time, so reads that arrive meanwhile share the
-    /// next.
-    in_round: AtomicBool,
+    /// How many quorum checks are running. Reads that arrive while no more may run share the next.
+    running_checks: AtomicUsize,
 }
 
 impl PendingReadQueue {
     /// Returns an empty queue. `wake` is notified when a read waits to be confirmed.
     pub(crate) fn new(wake: Arc<Notify>) -> Self {
-        Self { queue: CoalescingQueue::new(wake), in_round: AtomicBool::new(false) }
+        Self { queue: CoalescingQueue::new(wake), running_checks: AtomicUsize::new(0) }
     }
 
     pub(crate) fn close(&self) {
@@ -101,14 +100,14 @@ impl Shard {
         self.read_applied_state().position.is_some_and(|position| index <= position.index)
     }
 
-    /// Takes the reads that wait, unless a quorum check for other reads is running.
-    pub(crate) fn take_pending_reads(&self) -> Option<ReadBatch> {
+    /// Takes the reads that wait, unless `checks_max` quorum checks for other reads are running.
+    pub(crate) fn take_pending_reads(&self, checks_max: usize) -> Option<ReadBatch> {
         let reads = &self.inner.reads;
-        if reads.in_round.load(Ordering::Relaxed) {
+        if checks_max <= reads.running_checks.load(Ordering::Relaxed) {
             return None;
         }
         let waiting = reads.queue.try_next_batch()?;
-        reads.in_round.store(true, Ordering::Relaxed);
+        reads.running_checks.fetch_add(1, Ordering::Relaxed);
         self.inner.counts.record_read_round(waiting.count());
         Some(ReadBatch { shard: self.clone(), waiting: Some(waiting), began: Instant::now() })
     }
@@ -177,7 +176,7 @@ impl ReadBatch {
 impl Drop for ReadBatch {
     fn drop(&mut self) {
         let reads = &self.shard.inner.reads;
-        reads.in_round.store(false, Ordering::Relaxed);
+        reads.running_checks.fetch_sub(1, Ordering::Relaxed);
         reads.queue.wake_if_waiting();
     }
 }

@@ -38,6 +38,11 @@ impl Shard {
         self.inner.reads.queue.join().ok().map(ReadTicket)
     }
 
+    /// Returns a ticket for a check of the [lease](super::lease) instead of a quorum check.
+    pub fn take_lease_ticket(&self) -> Option<ReadTicket> {
+        self.inner.leases.join().ok().map(ReadTicket)
+    }
+
     /// Waits for a ticket's quorum check. `None`: this replica was not confirmed as the leader in time.
     pub fn confirm<'a>(&'a self, ticket: &'a ReadTicket, deadline: Instant) -> BoxFuture<'a, Option<Confirmation>> {
         Box::pin(async move {

@@ -23,6 +23,8 @@ type EntryInFlight = oneshot::Receiver<()>;
 #[derive(Debug)]
 pub(super) struct HoldRequest {
     pub(super) duration: Duration,
+    /// Whether the state may [include entries in flight](super::ahead).
+    pub(super) may_look_ahead: bool,
     pub(super) granted: oneshot::Sender<(Hold, AppliedReplicaState)>,
 }
 

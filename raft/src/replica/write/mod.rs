@@ -1,5 +1,6 @@
 //! The write path of a leader: admission, batching, scripts and eviction, up to the proposal.
 
+mod ahead;
 pub mod capacity;
 pub mod eviction;
 pub mod gather;
@@ -9,7 +10,9 @@ pub mod hold;
 mod loan;
 pub mod pacer;
 pub mod propose;
+pub mod returning;
 pub(crate) mod script_runner;
 pub mod scripts;
 pub(crate) mod submit;
 pub mod tags;
+mod window;

@@ -19,6 +19,9 @@
 //! So a round waits until the queued commands number those that were queued when the replies went out, plus
 //! those that were replied to.
 //!
+//! While commits are slow, the wait costs more time than it saves work. Each client that gets its reply then says
+//! whether it is [worth waiting for](super::returning).
+//!
 //! Writes that are [gathered](super::gather) count as queued too, and the shards wait until those are in their queues.
 //!
 //! # Invariants
@@ -40,6 +43,9 @@ use parking_lot::Mutex;
 use steadfast_codec::limits;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
+
+use super::returning;
+use crate::replica::condition::NodeCondition;
 
 /// For how long a node counts as busy after a round of many reads, or a period of many writes.
 const BUSY_PERIOD: Duration = Duration::from_millis(50);
@@ -137,6 +143,27 @@ impl ProposalPacer {
         drop(round);
         // A fast entry shortens the wait of existing waiters.
         self.0.changed.notify_waiters();
+    }
+
+    /// Notes that a write of the running task's client has arrived.
+    pub(crate) fn note_write(condition: &NodeCondition) {
+        if condition.slow_step.is_some() {
+            returning::note_write();
+        }
+    }
+
+    /// Notes that the running task's client has the reply to a write, and stops expecting it unless it returns at once.
+    pub(crate) fn note_reply(&self, condition: &NodeCondition) {
+        if condition.slow_step.is_none() || returning::note_reply() {
+            return;
+        }
+        let round = self.0.round.lock();
+        let expected = self.0.expected.load(SeqCst).saturating_sub(1);
+        self.0.expected.store(expected, SeqCst);
+        drop(round);
+        if expected <= self.queued_count() {
+            self.0.changed.notify_waiters();
+        }
     }
 
     pub(crate) fn record_read_round(&self, reads: usize) {

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   submit --> queue --> turn --> [ one entry: many commands ] --> openraft --> apply --> each its
-//!   (bounded)                     at most one in flight                                  reply
+//!   (bounded)                     one or a few in flight                                 reply
 //! ```
 //!
-//! While an entry is in flight, arriving commands are batched for the next one; then the shard waits for its turn,
-//! shared with the node's other shards ([`ProposalPacer`]). So a single client never waits, and sixty-four clients
+//! Until the [window](super::window) has room for an entry, arriving commands are batched; then the shard waits for its
+//! turn, shared with the node's other shards ([`ProposalPacer`]). So a single client never waits, and sixty-four clients
 //! share one entry, one write and one fsync. Commands enter entries, and entries the log, in submission order (decision
 //! 23).
 //!
@@ -36,7 +36,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::{Raft, ServerState};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
-use steadfast_io::wal::WalReservation;
+use steadfast_io::wal::{GroupLog, WalReservation};
 use steadfast_state::entry::direct::DirectRole;
 use steadfast_state::entry::eviction::EVICTION_BYTES;
 use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
@@ -45,15 +45,18 @@ use steadfast_state::entry::tag::encode_tagged_entry;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
+use steadfast_state::machine::locks::PartId;
 use steadfast_sys::mutant::Mutant;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::eviction::EvictionTracker;
+use super::growth::GrowthReservation;
 use super::hold::HoldRequest;
 use super::pacer::ProposalPacer;
 use super::tags::{TermTag, tag_commands};
+use super::window::{EntryWindow, InflightEntry, LOOK_AHEAD_STEPS_MAX, is_plain};
 use crate::replica::counts::ShardCounters;
 use crate::replica::election::leadership::voter_sets_from_metrics;
 use crate::replica::machine::{SharedReplicaState, StateMachineAdapter};
@@ -127,10 +130,13 @@ struct InflightProposalBytes {
     drained: Notify,
 }
 
+/// What the two ends of the queue tell each other of the window.
 #[derive(Debug, Default)]
-struct EntryInFlight {
-    exists: AtomicBool,
-    ended: Notify,
+struct WindowSignals {
+    is_full: AtomicBool,
+    has_room: Notify,
+    /// Whether a script is queued. If it must wait for the window, the commands that arrive meanwhile can join it.
+    has_script: AtomicBool,
 }
 
 impl InflightProposalBytes {
@@ -168,7 +174,7 @@ pub(crate) struct Proposer {
     queue: mpsc::Sender<Proposal>,
     pub(super) holds: mpsc::Sender<HoldRequest>,
     inflight: Arc<InflightProposalBytes>,
-    entry: Arc<EntryInFlight>,
+    signals: Arc<WindowSignals>,
     tick: Arc<Notify>,
     pub(super) pacer: ProposalPacer,
 }
@@ -181,7 +187,9 @@ pub(crate) struct ProposeLoop {
     time: Arc<ShardClock>,
     queue: mpsc::Receiver<Proposal>,
     inflight: Arc<InflightProposalBytes>,
-    entry: Arc<EntryInFlight>,
+    signals: Arc<WindowSignals>,
+    pub(super) window: EntryWindow,
+    pub(super) log: GroupLog,
     tick: Arc<Notify>,
     counts: Arc<ShardCounters>,
     pacer: ProposalPacer,
@@ -205,7 +213,7 @@ pub(crate) fn proposal_queue(
     time: Arc<ShardClock>,
     counts: Arc<ShardCounters>,
     pacer: ProposalPacer,
-    (eviction, network): (Arc<EvictionTracker>, ReplicaNetwork),
+    (eviction, network, log): (Arc<EvictionTracker>, ReplicaNetwork, GroupLog),
 ) -> (Proposer, ProposeLoop) {
     let (sender, queue) = mpsc::channel(limits::PROPOSALS_INFLIGHT_MAX);
     let inflight = Arc::<InflightProposalBytes>::default();
@@ -215,7 +223,7 @@ pub(crate) fn proposal_queue(
         queue: sender,
         holds: hold_sender,
         inflight: Arc::clone(&inflight),
-        entry: Arc::default(),
+        signals: Arc::default(),
         tick: Arc::clone(&tick),
         pacer: pacer.clone(),
     };
@@ -226,7 +234,9 @@ pub(crate) fn proposal_queue(
         time,
         queue,
         inflight,
-        entry: Arc::clone(&proposer.entry),
+        signals: Arc::clone(&proposer.signals),
+        window: EntryWindow::default(),
+        log,
         tick,
         counts,
         pacer,
@@ -260,6 +270,9 @@ impl Proposer {
         let waiting =
             ProposalWaiter { since: Instant::now(), tag, bytes, claim: claim.clone(), reservation, reply: sender };
         let clients = command.client_count();
+        if command.has_scripts() {
+            self.signals.has_script.store(true, Ordering::Relaxed);
+        }
         self.pacer.record_queued(clients);
         if let Err(error) = self.queue.try_send(Proposal { command, waiting }) {
             self.pacer.record_dequeued(clients);
@@ -273,10 +286,10 @@ impl Proposer {
         Ok(ProposalHandle { claim, reply })
     }
 
-    /// Returns what waits for the outcome of the entry in flight, if there is one.
-    pub(super) fn end_of_entry(&self) -> Option<impl Future<Output = ()>> {
-        let ended = self.entry.ended.notified();
-        self.entry.exists.load(Ordering::SeqCst).then_some(ended)
+    /// Returns what waits until a further entry may be proposed, unless that is so now.
+    pub(super) fn room_for_entry(&self) -> Option<impl Future<Output = ()>> {
+        let has_room = self.signals.has_room.notified();
+        self.signals.is_full.load(Ordering::SeqCst).then_some(has_room)
     }
 
     /// Requests an entry that advances the state's time. Repeated requests are coalesced until the entry is proposed.
@@ -294,7 +307,7 @@ impl ProposeLoop {
     /// Proposes until every [`Proposer`] is gone.
     pub(crate) async fn run(mut self) {
         while let Some(mut batch) = self.next_batch().await {
-            self.entry.exists.store(true, Ordering::SeqCst);
+            self.signals.is_full.store(true, Ordering::SeqCst);
             loop {
                 batch = match self.next_stamp() {
                     Some(stamp) => self.propose_batch(stamp, batch).await,
@@ -304,8 +317,8 @@ impl ProposeLoop {
                     break;
                 }
             }
-            self.entry.exists.store(false, Ordering::SeqCst);
-            self.entry.ended.notify_waiters();
+            self.signals.is_full.store(false, Ordering::SeqCst);
+            self.signals.has_room.notify_waiters();
         }
     }
 
@@ -336,6 +349,10 @@ impl ProposeLoop {
                     }
                     () = async { tokio::time::sleep(PARKED_POLL_INTERVAL).await }, if is_locked => continue,
                 }
+            }
+            let has_script = self.signals.has_script.swap(false, Ordering::Relaxed);
+            if has_script && Some(LOOK_AHEAD_STEPS_MAX) < self.window.steps() || self.window.has_overdue_entry() {
+                self.window.drain().await;
             }
             // A coordinator and all that it has locked wait for a step.
             if !matches!(self.left_over, Some(Proposal { command: LogCommand::TwoPhase(_), .. })) {
@@ -368,9 +385,13 @@ impl ProposeLoop {
     }
 
     async fn serve_hold(&mut self, hold: HoldRequest) {
+        if !hold.may_look_ahead {
+            self.window.drain().await;
+        }
         let Ok(leader) = self.raft.as_leader().map(|leader| leader.to_committed_leader_id()) else { return };
-        let (Some(()), Some(stamp)) = (self.wait_until_current(&leader).await, self.next_stamp()) else { return };
-        let content = self.replica.read_content().clone();
+        let (Some(content), Some(stamp)) = (self.state_before_next_entry(&leader).await, self.next_stamp()) else {
+            return;
+        };
         if content.state.seal().is_some() {
             return;
         }
@@ -395,6 +416,20 @@ impl ProposeLoop {
             }
         }
         held.await;
+    }
+
+    /// Serves a hold while the entry that finishes the last commit across shards is in flight, if one comes by then.
+    async fn serve_hold_behind_finish(&mut self) {
+        if self.next_hold.is_none() {
+            tokio::select! {
+                biased;
+                () = self.window.drain() => return,
+                hold = self.holds.recv() => self.next_hold = hold,
+            }
+        }
+        if let Some(hold) = self.next_hold.take_if(|hold| hold.may_look_ahead && self.unparked.is_empty()) {
+            self.serve_hold(hold).await;
+        }
     }
 
     /// Whether something waits for the shard to be without parts, or has waited too long for a slot.
@@ -461,7 +496,7 @@ impl ProposeLoop {
         batch
     }
 
-    /// Proposes commands and awaits their outcome. Returns those that did not fit beside scripts' writes.
+    /// Proposes commands, and waits until further ones may follow. Returns those that did not fit beside scripts' writes.
     async fn propose_batch(&mut self, stamp: LogTime, mut batch: Vec<Proposal>) -> Vec<Proposal> {
         // A deposed leader must not inject a time of its own.
         let leader = self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
@@ -472,10 +507,10 @@ impl ProposeLoop {
         let expired_max = limits::EXPIRED_PER_ENTRY + self.last_deadlines;
         let entry = TimestampedLogCommands { stamp, expired_max, eviction: None, commands };
         if !entry.commands.iter().any(LogCommand::has_scripts) {
-            self.propose_entry_and_await_apply(entry, waiting, Vec::new(), leader).await;
+            self.propose_entry(entry, waiting, Default::default(), leader).await;
             return Vec::new();
         }
-        let Some((effects, _growth)) = self.run_scripts(entry, leader.as_ref()).await else {
+        let Some((effects, growth)) = self.run_scripts(entry, leader.as_ref()).await else {
             return self.fail_batch_as_not_leader(waiting);
         };
         let ResolvedEntry { pieces, entry, script_replies, overflow, lookups: _ } = effects;
@@ -484,7 +519,7 @@ impl ProposeLoop {
         }
         let overflow = overflow.into_iter().zip(waiting.split_off(entry.commands.len()));
         let overflow = overflow.map(|(command, waiting)| Proposal { command, waiting }).collect();
-        self.propose_entry_and_await_apply(entry, waiting, script_replies, leader).await;
+        self.propose_entry(entry, waiting, (script_replies, growth), leader).await;
         overflow
     }
 
@@ -494,12 +529,12 @@ impl ProposeLoop {
         self.fail_batch_as_not_leader(batch.extract_if(.., is_invalid).map(|it| it.waiting));
     }
 
-    /// Hands one entry to openraft, as `leader` if that is given, and waits until the entry's outcome is known.
-    async fn propose_entry_and_await_apply(
+    /// Hands one entry to openraft, as `leader` if that is given, and waits until another may follow.
+    async fn propose_entry(
         &mut self,
         mut entry: TimestampedLogCommands,
         waiting: Vec<ProposalWaiter>,
-        script_replies: Vec<Option<ScriptOutcome>>,
+        (script_replies, growth): (Vec<Option<ScriptOutcome>>, Vec<GrowthReservation>),
         leader: Option<OpenraftLeaderId>,
     ) {
         // Scripts may have written more than their clients sent.
@@ -519,6 +554,7 @@ impl ProposeLoop {
             self.counts.record_queue_time(first.since.elapsed());
         }
         let (mut replies, rooms): (Vec<_>, Vec<_>) = waiting.into_iter().map(|it| (it.reply, it.reservation)).unzip();
+        let rooms: Arc<[WalReservation]> = rooms.into();
         let requests: usize = entry.commands.iter().map(LogCommand::client_count).sum();
         self.counts.record_proposal(requests);
         let count = requests - entry.commands.iter().filter(|it| matches!(it, LogCommand::TwoPhase(_))).count();
@@ -533,11 +569,23 @@ impl ProposeLoop {
             // Nobody waits for its reply.
             replies.push(oneshot::channel().0);
         }
-        let (done, finished) = oneshot::channel::<()>();
-        let held = Arc::clone(&self.inflight);
-        let (counts, proposed) = (Arc::clone(&self.counts), Instant::now());
+        let pause = self.replica.write_pause(&entry);
+        let overlaps = self.network.gate.condition().are_peers_far()
+            && pause.or_else(|| rooms.first()?.write_pause()).is_none();
+        // Budgets for eviction go by the applied state.
+        let may_be_followed = overlaps && entry.eviction.is_none() && entry.commands.iter().all(is_plain);
+        let is_finish = |it: &LogCommand| matches!(it.finished_part(), Some(PartId::Coordinated(_)));
+        let may_be_held = overlaps && !may_be_followed && entry.commands.iter().all(|it| is_plain(it) || is_finish(it));
+        let steps =
+            if overlaps { entry.commands.iter().map(ShardStateMachine::estimate_steps_by_arguments).sum() } else { 0 };
+        let (done, outcome) = oneshot::channel::<()>();
+        let (held, replica, network) = (Arc::clone(&self.inflight), Arc::clone(&self.replica), self.network.clone());
+        let (counts, its_rooms, proposed) = (Arc::clone(&self.counts), Arc::clone(&rooms), Instant::now());
         let responder = ProposalCallback(Box::new(move |result: ClientWriteResult<OpenraftTypeConfig>| {
-            if result.is_ok() {
+            if let Ok(applied) = &result {
+                if replica.has_news_for_followers.swap(false, Ordering::Relaxed) {
+                    network.announce_commit_to_all(applied.log_id.index);
+                }
                 let took = proposed.elapsed();
                 counts.record_propose_to_apply_time(took);
                 // Before replying, or a client that returns at once would be counted twice.
@@ -545,10 +593,11 @@ impl ProposeLoop {
             }
             send_replies(replies, script_replies, proposed, result);
             held.release(bytes);
-            drop(done);
+            drop((its_rooms, growth, done));
         }));
         let encoded = EncodedEntry(encode_tagged_entry(&tags, &entry));
-        let (pause, bytes_before) = (self.replica.write_pause(&entry), self.replica.state_bytes());
+        let bytes_before = self.replica.state_bytes();
+        let synced = may_be_followed.then(|| self.next_sync());
         // Its commands share the buffers of their connections, which can then be used again.
         drop(entry);
         let write = self.raft.write(encoded).responder(responder);
@@ -560,8 +609,14 @@ impl ProposeLoop {
             // The responder went with the entry, so every client learns that the reply is lost.
             tracing::error!(error = %fatal, "the replica stopped");
         }
-        // Never sent on, only closed: by the responder, or by its drop if the replica stopped.
-        drop(finished.await);
+        self.window.push(InflightEntry { outcome, bytes: commands_bytes, steps, proposed_at: proposed });
+        if let Some(synced) = synced {
+            return self.window.wait_for_room(synced).await;
+        }
+        if may_be_held {
+            Box::pin(self.serve_hold_behind_finish()).await;
+        }
+        self.window.drain().await;
         if self.replica.state_bytes() < bytes_before && self.eviction.is_over_budget() {
             // A shard shrinks in steps.
             self.tick.notify_one();
@@ -571,6 +626,14 @@ impl ProposeLoop {
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Returns what waits until this replica has synced more of its log than now.
+    fn next_sync(&self) -> impl Future<Output = ()> + use<> {
+        let mut progress = self.raft.watch_log_progress();
+        let before = progress.get();
+        // If the replica has stopped, the entry's outcome says so.
+        async move { drop(progress.wait_until(|synced| *synced != before).await) }
     }
 
     /// Returns how long to pause for a nearly full log. Large writes take an entry each, so a queued write's pauses add

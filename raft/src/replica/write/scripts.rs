@@ -1,9 +1,8 @@
 //! Scripts run before their entry is proposed; the log stores their effects.
 //!
-//! The effects are only valid for the state that the entry is applied to. A shard has one entry in flight
-//! ([`super::propose`]), and nothing else in the log changes the state. So the leader's copy is that state once it has
-//! applied an entry of its own term: the first, appended on election, follows all earlier ones. If the leader has
-//! changed by the time the entry is submitted, openraft rejects it.
+//! The effects are only valid for the state that the entry is applied to. The leader [knows](super::ahead) that state
+//! once it has applied an entry of its own term: the first, appended on election, follows all earlier ones. If the
+//! leader has changed by the time the entry is submitted, openraft rejects it.
 //!
 //! Writes to the shard wait meanwhile, so a script first gets only a brief run. One that needs more is tried on a copy
 //! of the state while writes go on ([`Shard::try_slow_scripts`]), and is proposed again only if it ends there. So an
@@ -45,7 +44,7 @@ const KEY_FULL_ERROR: Failure = Failure::from_static(
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ProposeLoop {
-    /// Waits until the replica's state is the one that the next entry of `leader` is applied to.
+    /// Waits until the replica has applied all that earlier leaders than `leader` have left.
     pub(super) async fn wait_until_current(&self, leader: &OpenraftLeaderId) -> Option<()> {
         let term = types::term_from_leader_id(leader);
         let mut progress = self.replica.watch_progress();
@@ -56,12 +55,11 @@ impl ProposeLoop {
     /// Runs the scripts of an entry, and reserves the memory that they add. `None`: this replica is not the confirmed
     /// leader.
     pub(crate) async fn run_scripts(
-        &self,
+        &mut self,
         entry: TimestampedLogCommands,
         leader: Option<&OpenraftLeaderId>,
     ) -> Option<(ResolvedEntry, Vec<GrowthReservation>)> {
-        self.wait_until_current(leader?).await?;
-        let mut state = self.replica.read_content().state.clone();
+        let mut state = self.state_before_next_entry(leader?).await?.state;
         if Mutant::ScriptIgnoresLocks.is_enabled() {
             mutant_unlock_copy(&mut state, &entry);
         }

@@ -15,6 +15,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
 use super::hold::{Hold, HoldRequest};
+use super::pacer::ProposalPacer;
 use super::propose::{AppliedProposal, ProposalError, classify_write_error};
 use super::tags::TermTag;
 use crate::replica::Shard;
@@ -48,10 +49,18 @@ impl Shard {
         {
             request.conditions.clear();
         }
+        let has_client = !matches!(command, LogCommand::TwoPhase(_));
+        if has_client {
+            ProposalPacer::note_write(&self.inner.network.gate.condition());
+        }
         let mut submitted = self.inner.proposer.submit(command, tag, room)?;
         let (if_queued, if_proposed) = loop {
             let until = deadline.min(Instant::now() + BLOCKED_POLL_INTERVAL);
             match tokio::time::timeout_at(until, &mut submitted.reply).await {
+                Ok(Ok(Ok(applied))) if has_client => {
+                    self.note_reply();
+                    return Ok(applied);
+                }
                 Ok(reply) => return reply.unwrap_or(Err(ProposalError::Halted)),
                 Err(_elapsed) if until == deadline => {
                     break (ProposalError::ExpiredInQueue, ProposalError::Unconfirmed);
@@ -66,14 +75,22 @@ impl Shard {
     /// Waits until no entry is in flight and no commit across shards is prepared in the shard, and [holds](super::hold)
     /// the shard. `None`: this replica does not lead.
     pub fn hold(&self, duration: Duration, deadline: Instant) -> BoxFuture<'_, Option<(Hold, AppliedReplicaState)>> {
-        Box::pin(async move {
-            let (granted, hold) = oneshot::channel();
-            let asked = async {
-                self.inner.proposer.holds.send(HoldRequest { duration, granted }).await.ok()?;
-                hold.await.ok()
-            };
-            tokio::time::timeout_at(deadline, asked).await.ok()?
-        })
+        Box::pin(self.request_hold(duration, false, deadline))
+    }
+
+    /// Does the same. With `may_look_ahead`, the hold's state and position may be those of entries in flight.
+    pub(in crate::replica) async fn request_hold(
+        &self,
+        duration: Duration,
+        may_look_ahead: bool,
+        deadline: Instant,
+    ) -> Option<(Hold, AppliedReplicaState)> {
+        let (granted, hold) = oneshot::channel();
+        let asked = async {
+            self.inner.proposer.holds.send(HoldRequest { duration, may_look_ahead, granted }).await.ok()?;
+            hold.await.ok()
+        };
+        tokio::time::timeout_at(deadline, asked).await.ok()?
     }
 
     /// Proposes the next entry after a pause of proposals, without expiring or evicting any key. Returns whether the

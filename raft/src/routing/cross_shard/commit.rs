@@ -36,6 +36,9 @@ const HOLD_TIME_MAX: Duration = limits::SCRIPT_TIMEOUT_MAX.saturating_mul(2);
 /// How often the coordinator tries again to log the abort of a commit across shards.
 const ABORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A commit that frees more than this in a shard is answered only once it is finished, so its client finds the room.
+const UNAWAITED_FREED_BYTES_MAX: i64 = 64 << 10;
+
 /// Runs and commits the requests across shards, one batch at a time, while this node leads shard 0.
 struct Coordinator<'a> {
     router: &'a RequestRouter,
@@ -43,6 +46,8 @@ struct Coordinator<'a> {
     sequence: u64,
     /// A commit that may be prepared somewhere, and has no decision in the log.
     undecided: Option<CommitId>,
+    /// A commit that is decided, with the participants that have yet to finish it.
+    unfinished: Option<(CommitId, Vec<ShardId>)>,
 }
 
 /// A request across shards that has written in a batch, and whose sender must still be waiting when the batch is
@@ -65,21 +70,44 @@ enum CommitFailure {
 /// Coordinates the requests across shards while this node leads shard 0, and sends requests away while it does not.
 pub fn run_coordinator(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let queue = &router.coordinator;
-        let mut coordinator = Coordinator { router: &router, sequence: 0, undecided: None };
+        let mut coordinator = Coordinator { router: &router, sequence: 0, undecided: None, unfinished: None };
         loop {
-            match coordinator.undecided {
-                Some(_) => drop(timeout(ABORT_RETRY_INTERVAL, queue.wait_until_not_empty()).await),
-                None => queue.wait_until_not_empty().await,
+            // The last batch has its replies. Whatever needs its slots meanwhile finds them locked, and waits.
+            let Some((id, participants)) = coordinator.unfinished.take() else {
+                coordinator.run_next_batch().await;
+                continue;
+            };
+            let finished = finish_parts(&router, id, &participants, true);
+            let is_led_here = |shard: &ShardId| router.replicas.get(*shard).is_some_and(|it| it.is_leader());
+            if router.ctx.are_peers_far() && participants.iter().all(is_led_here) {
+                // Only leaders here can hold their shards while the finish is in flight.
+                join(finished, coordinator.run_next_batch()).await;
+            } else {
+                finished.await;
             }
-            queue.pacer.linger_for_expected_writes().await;
-            let _turn = queue.turn.lock().await;
-            coordinator.run_batch(queue.take_batch()).await;
         }
     })
 }
 
+/// Has shards apply or drop their parts. One that is not reached looks the decision up in shard 0.
+async fn finish_parts(router: &RequestRouter, id: CommitId, shards: &[ShardId], is_committed: bool) {
+    let deadline = Instant::now() + router.ctx.allow_for_commit(FINISH_TIMEOUT);
+    let step = ParticipantStep::Log(TwoPhaseStep::Finish { id, is_committed });
+    join_all(shards.iter().map(|shard| router.ask_or_leave_out(*shard, step.clone(), deadline))).await;
+}
+
 impl Coordinator<'_> {
+    async fn run_next_batch(&mut self) {
+        let queue = &self.router.coordinator;
+        match self.undecided {
+            Some(_) => drop(timeout(ABORT_RETRY_INTERVAL, queue.wait_until_not_empty()).await),
+            None => queue.wait_until_not_empty().await,
+        }
+        queue.pacer.linger_for_expected_writes().await;
+        let _turn = queue.turn.lock().await;
+        self.run_batch(queue.take_batch()).await;
+    }
+
     async fn run_batch(&mut self, mut batch: Vec<QueuedRequest>) {
         let router = self.router;
         let queue = &self.router.coordinator;
@@ -93,11 +121,12 @@ impl Coordinator<'_> {
         }
         let (Some(meta), Some(term)) = (meta, term) else { return };
         if let Some(id) = self.undecided.take().filter(|id| id.term == term) {
-            self.log_abort(&meta, id).await;
+            self.undecided = self.log_abort(&meta, id).await;
         }
         self.send_away_if_unavailable(&mut batch);
         let Some(hold_time) = batch.iter().map(|it| it.plan.hold_time.min(HOLD_TIME_MAX)).max() else { return };
         let mut executor = BatchExecutor::new(router, term, hold_time, started + hold_time + self.entry_timeout());
+        executor.options.may_look_ahead = true;
         let Some(ExecutedBatch { results, shards }) =
             executor.execute(&meta, batch.iter().map(|it| Arc::clone(&it.request)).collect()).await
         else {
@@ -107,11 +136,13 @@ impl Coordinator<'_> {
                 .for_each(|it| drop(it.outcome.send(AttemptOutcome::Failed(ServeAttemptError::Retry(None)))));
         };
         queue.push_front(batch.split_off(results.len()));
+        // A part follows those entries in its log. A batch without one has to wait for them.
+        let has_true_states = 0 < shards.written_bytes() || executor.wait_for_held_entries().await;
         let held_for = started.elapsed();
         queue.stats.hold_seconds.observe(held_for.as_secs_f64());
         queue.stats.batch_requests.observe(batch.len() as f64);
 
-        let outcome = if results.iter().any(ExecutedRequest::has_lost_workspace) {
+        let outcome = if !has_true_states || results.iter().any(ExecutedRequest::has_lost_workspace) {
             executor.release().await;
             Err(CommitFailure::Aborted)
         } else if shards.written_bytes() == 0 {
@@ -150,7 +181,8 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Commits a batch in two phases: every participant prepares, shard 0 decides, and every participant finishes.
+    /// Commits a batch in two phases: every participant prepares, and shard 0 decides. The participants may have yet to
+    /// finish.
     async fn commit(
         &mut self,
         meta: &Shard,
@@ -163,6 +195,7 @@ impl Coordinator<'_> {
         let mut parts = shards.into_parts(id);
         parts.retain(|(_, part)| !part.writes.is_empty() || !Mutant::ReadsNotPrepared.is_enabled());
         let participants: Vec<_> = parts.iter().map(|(shard, _)| *shard).collect();
+        let frees_much = parts.iter().any(|(_, part)| part.growth_bytes < -UNAWAITED_FREED_BYTES_MAX);
         let growths = growth_of_nodes(self.router.ctx.routing_table().cluster_map().shards(), &parts);
         let votes = parts.into_iter().zip(growths).map(|((shard, part), growth_bytes)| {
             let grant = executor.held.remove(&shard).expect("a shard is held before it is used");
@@ -173,21 +206,23 @@ impl Coordinator<'_> {
             Some(failure) if !Mutant::CommitWithoutVotes.is_enabled() => Err(failure),
             Some(_) | None => self.decide(meta, id, participants.clone(), writers).await,
         };
-        if let Err(CommitFailure::InDoubt) = decided {
-            return decided;
-        }
-        let (router, deadline) = (self.router, Instant::now() + self.router.ctx.allow_for_commit(FINISH_TIMEOUT));
-        let finish = ParticipantStep::Log(TwoPhaseStep::Finish { id, is_committed: decided.is_ok() });
-        // A participant that is not reached looks the decision up in shard 0.
-        let is_awaited = |shard: &&ShardId| decided.is_ok() || !router.coordinator.unavailable_shards().contains(shard);
-        let awaited = participants.iter().filter(is_awaited);
-        let finished = join_all(awaited.map(|it| router.ask_or_leave_out(*it, finish.clone(), deadline)));
-        if decided.is_ok() {
-            router.coordinator.stats.commits.inc();
-            router.coordinator.stats.prepared_parts.inc_by(participants.len() as u64);
-            finished.await;
-        } else {
-            join(finished, self.log_abort(meta, id)).await;
+        match decided {
+            Ok(()) => {
+                let stats = &self.router.coordinator.stats;
+                stats.commits.inc();
+                stats.prepared_parts.inc_by(participants.len() as u64);
+                if frees_much {
+                    finish_parts(self.router, id, &participants, true).await;
+                } else {
+                    self.unfinished = Some((id, participants));
+                }
+            }
+            Err(CommitFailure::InDoubt) => {}
+            Err(CommitFailure::Aborted | CommitFailure::Refused(_)) => {
+                let unavailable = self.router.coordinator.unavailable_shards().clone();
+                let awaited: Vec<_> = participants.into_iter().filter(|it| !unavailable.contains(it)).collect();
+                self.undecided = join(finish_parts(self.router, id, &awaited, false), self.log_abort(meta, id)).await.1;
+            }
         }
         decided
     }
@@ -264,9 +299,10 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Records an abort for the participants that miss their `Finish`, or that prepare after the abort.
-    async fn log_abort(&mut self, meta: &Shard, id: CommitId) {
-        self.undecided = self.decide(meta, id, Vec::new(), &[]).await.is_err().then_some(id);
+    /// Records an abort for the participants that miss their `Finish`, or that prepare after the abort. Returns the
+    /// commit if it is still undecided.
+    async fn log_abort(&self, meta: &Shard, id: CommitId) -> Option<CommitId> {
+        self.decide(meta, id, Vec::new(), &[]).await.is_err().then_some(id)
     }
 }
 

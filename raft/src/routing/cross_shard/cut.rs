@@ -131,7 +131,7 @@ impl ShardRequest for BackupCutRequest {
                 Err(_) if router.ctx.has_resharded_since(table.slot_map_epoch()) => break,
                 probed => probed.map_err(ServeAttemptError::Failed)?,
             };
-            let options = HoldOptions { coordinator: position.term, release, hold_time };
+            let options = HoldOptions { coordinator: position.term, release, hold_time, may_look_ahead: false };
             if let Some(cut) = Box::pin(router.try_cut(meta, options, *self)).await {
                 return Ok(cut);
             }

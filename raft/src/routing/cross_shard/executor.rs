@@ -125,7 +125,7 @@ impl<'a> BatchExecutor<'a> {
         let release = router.ctx.routing_table().cluster_map().release();
         Self {
             router,
-            options: HoldOptions { coordinator: term, release, hold_time },
+            options: HoldOptions { coordinator: term, release, hold_time, may_look_ahead: false },
             began: Instant::now(),
             deadline,
             trial: None,
@@ -256,6 +256,15 @@ impl<'a> BatchExecutor<'a> {
             )
         };
         join_all(self.held.iter().map(release)).await;
+    }
+
+    /// Returns whether the entries that were in flight when the shards were held are applied. No shard may resume before
+    /// that, or a later write of its own could precede such an entry of another.
+    pub(super) async fn wait_for_held_entries(&self) -> bool {
+        let deadline = Instant::now() + self.router.ctx.allow_for_commit(HOLD_TIMEOUT);
+        let here = self.held.iter().filter_map(|(shard, grant)| Some((self.router.replicas.get(*shard)?, grant)));
+        let applied = here.map(|(replica, grant)| async move { replica.wait_for_held_entries(grant, deadline).await });
+        !join_all(applied).await.contains(&false)
     }
 
     /// Resumes the shards of a batch that wrote nothing. Returns whether there was an instant at which every shard

@@ -9,8 +9,8 @@
 //!   runs the batch on workspaces
 //!   prepare ---------------------------> logs its part, which locks its slots
 //!   decide --------------------------------------------------------------------->  logs the commit and the replies
-//!   finish ----------------------------> applies the part, unlocks
 //!   replies
+//!   finish ----------------------------> applies the part, unlocks
 //! ```
 //!
 //! A batch that writes nothing logs nothing: each participant validates that it still led, and still held.

@@ -24,6 +24,7 @@ use crate::node::api::{
 };
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
+use crate::replica::write::pacer::ProposalPacer;
 use crate::replica::write::propose::ProposalWithdrawalFlag;
 use crate::replica::write::script_runner::{ScriptTrial, TrialVerdict, can_answer_by_trial};
 use crate::replica::write::tags::TermTag;
@@ -164,6 +165,7 @@ impl RequestRouter {
         let (started, withdrawal, (sender, outcome)) =
             (Instant::now(), ProposalWithdrawalFlag::default(), oneshot::channel());
         let queued = QueuedRequest { request, origin, plan, withdrawal: withdrawal.clone(), outcome: sender };
+        ProposalPacer::note_write(&self.ctx.condition.load());
         if !self.coordinator.push(queued) {
             return Err(overloaded_error(InflightLimitKind::Proposals));
         }
@@ -178,7 +180,12 @@ impl RequestRouter {
             true = withdrawn => return Err(ServeAttemptError::Retry(None)),
         };
         match ended {
-            Ok(Ok(outcome)) => Ok(outcome),
+            Ok(Ok(outcome)) => {
+                if let AttemptOutcome::Done(_) = outcome {
+                    self.coordinator.pacer.note_reply(&self.ctx.condition.load());
+                }
+                Ok(outcome)
+            }
             _ if !withdrawal.try_claim() => {
                 Err(UnknownOutcomeCause::Deadline { shard: ShardId::META, waited_ms: elapsed_ms(started) }.into())
             }

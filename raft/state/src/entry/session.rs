@@ -21,6 +21,10 @@ pub fn session_wakeup_key(id: SessionId) -> Key {
     key_in_routing_slot(&format!("session {id}"))
 }
 
+pub fn is_session_wakeup_key(key: &Key) -> bool {
+    key.as_bytes().strip_prefix(ROUTING_TAG.as_bytes()).is_some_and(|name| name.starts_with(b"session "))
+}
+
 /// Returns the key whose waiters are woken when the holders of a lock change.
 pub fn lock_wakeup_key(name: &LockName) -> Key {
     key_in_routing_slot(&format!("lock {name}"))

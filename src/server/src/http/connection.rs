@@ -26,6 +26,7 @@ use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use steadfast_raft::replica::write::returning::as_one_client;
 use tokio::io::join;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -130,7 +131,7 @@ async fn serve_requests(
     ]);
     let ended = tokio::select! {
         biased;
-        ended = &mut served => Some(ended),
+        ended = as_one_client(&mut served) => Some(ended),
         _ = interruptions.into_future() => None,
     };
     let was_idle = slot.is_idle();

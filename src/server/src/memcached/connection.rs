@@ -8,6 +8,7 @@ use bytes::Bytes;
 use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, LogTime, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
+use steadfast_raft::replica::write::returning::as_one_client;
 use steadfast_state::commands::paged::ReplyFragment;
 use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::commands::string::memcached::Item;
@@ -77,7 +78,7 @@ pub(super) async fn serve_connection<S>(
         is_get_failed: false,
         must_close: false,
     };
-    if session.serve(stream).await.is_err() {
+    if as_one_client(session.serve(stream)).await.is_err() {
         tracing::debug!(address = %client.address(), "a memcached client has gone");
     }
 }
@@ -217,11 +218,11 @@ impl MemcachedSession {
                 self.respond_to_executed(wire).await;
                 continue;
             }
-            let in_flight = self.pipeline.reserve_round(wire).await?;
             let client = &*self.client;
             let node = &self.login.node;
             let consistency = ReadConsistency::Linearizable;
             let sender = RespShardBatchExecutor { client, node, consistency, tracking: None };
+            let in_flight = self.pipeline.reserve_round(sender, wire).await?;
             let round = self.pipeline.execute_round(&self.port, sender, &mut wire.memory).await;
             drop(in_flight);
             self.respond_to_executed(wire).await;

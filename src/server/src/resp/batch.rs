@@ -1,13 +1,18 @@
 //! Pipelined commands that are sent in one request: to their shard, or across shards as if to one.
 //!
-//! A batch of reads goes to the shard's readers. A batch that begins with a write goes into its log, with the reads
-//! between its writes. Calls in the log share one reply budget, so unless all replies are known to be short, the batch
+//! A batch of reads goes to the shard's readers. A batch with a write goes into its log, with the reads between its
+//! writes. So do a few *outer reads*, before or after the writes, where that spares them a long round trip. A pipelined
+//! transaction is one command, which no batch can divide.
+//!
+//! Calls in the log share one reply budget, so unless all replies are known to be short, the batch
 //! runs as a transaction: if it exceeds a limit, nothing is applied, and it can be sent again in smaller pieces.
 
+use std::slice;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use steadfast_codec::limits;
+use steadfast_codec::types::Slot;
 use steadfast_lua::KILLED;
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::replica::response::WriteTimings;
@@ -20,6 +25,7 @@ use steadfast_state::commands::prepared::{CallSummary, PreparedCall};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::failure::Failure;
+use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::clients::RedisClientInfo;
@@ -29,6 +35,8 @@ use super::tracking::connection::ActiveTracking;
 
 /// Bytes of calls at which a batch is full.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// Most outer reads on each side of a batch's writes. Every replica stores and runs them.
+const OUTER_READS_MAX: usize = 16;
 
 /// A command, or its subcall for one slot, that is still to be executed.
 #[derive(Debug)]
@@ -37,8 +45,10 @@ pub(super) struct PipelinedCall {
     pub(super) position: usize,
     pub(super) summary: CallSummary,
     pub(super) call: RedisCall,
-    /// Further calls, if the command has too many keys for one call. They are atomic with `call`.
+    /// The further calls of a transaction, or of a command with too many keys for one. They are atomic with `call`.
     pub(super) overflow: Vec<RedisCall>,
+    /// Whether the command is an `EXEC`, whose reply lists those of its calls.
+    is_transaction: bool,
     /// If the call is a subcall of a [split](super::split) command, the position of the first subcall.
     pub(super) split_from: Option<usize>,
     /// Whether `SCRIPT KILL` has undone a batch that held this script. It then fails, and does not run again.
@@ -60,6 +70,8 @@ pub(super) struct ShardBatch {
     pub(super) placement: CallPlacement,
     pub(super) commands: Vec<PipelinedCall>,
     bytes: usize,
+    calls: usize,
+    has_writes: bool,
     /// Whether the batch has rejected a command, and so rejects all later ones.
     is_closed: bool,
 }
@@ -70,12 +82,17 @@ pub(super) struct WriteBatchLimits {
     pub(super) commands_max: usize,
     /// Whether reads may go between a batch's writes. They must not while an exceeded limit cannot undo the batch.
     pub(super) takes_reads: bool,
+    pub(super) takes_outer_reads: bool,
 }
+
+/// The inner error has undone the batch.
+type BatchResult = Result<Result<Vec<RedisReply>, Failure>, RequestError>;
+/// How long a batch took, and its stages if it was logged.
+type BatchTiming = (Duration, Option<WriteTimings>);
 
 #[derive(Debug)]
 pub(super) struct BatchRun {
-    /// The inner error has undone the batch.
-    pub(super) result: Result<Result<Vec<RedisReply>, Failure>, RequestError>,
+    pub(super) result: BatchResult,
     pub(super) took: Duration,
     pub(super) stages: Option<WriteTimings>,
 }
@@ -89,9 +106,79 @@ pub(super) enum ShardBatchOutcome {
     Failed(RequestError),
 }
 
+/// Whether these reads may go into the log as outer reads.
+pub(super) fn can_be_outer_reads(reads: &[PipelinedCall]) -> bool {
+    reads.len() <= OUTER_READS_MAX && reads.iter().all(|it| it.summary.is_ordinary && it.call.idle_time_key().is_none())
+}
+
 impl PipelinedCall {
     pub(super) fn new(position: usize, PreparedCall { call, summary }: PreparedCall) -> Self {
-        Self { position, summary, call, overflow: Vec::new(), split_from: None, is_killed: false }
+        Self {
+            position,
+            summary,
+            call,
+            overflow: Vec::new(),
+            is_transaction: false,
+            split_from: None,
+            is_killed: false,
+        }
+    }
+
+    /// Makes the subcall of a split command from the calls for one slot.
+    pub(super) fn subcall(position: usize, mut calls: Vec<RedisCall>, split_from: usize) -> Self {
+        let first = PreparedCall::new(calls.remove(0)).expect("it has the keys of a slot");
+        Self { overflow: calls, split_from: Some(split_from), ..Self::new(position, first) }
+    }
+
+    /// Makes an `EXEC`. It counts as a write even if it only reads, since only the log runs all of a batch or nothing.
+    pub(super) fn transaction(position: usize, mut calls: Vec<RedisCall>) -> Self {
+        let encoded_bytes = calls.iter().map(RedisCall::encoded_bytes).sum();
+        let mut first = PreparedCall::new(calls.remove(0)).expect("a plain transaction's calls name keys");
+        first.summary = CallSummary { encoded_bytes, is_write: true, is_ordinary: false, ..first.summary };
+        Self { overflow: calls, is_transaction: true, ..Self::new(position, first) }
+    }
+
+    fn calls(&self) -> impl Iterator<Item = &RedisCall> {
+        std::iter::once(&self.call).chain(&self.overflow)
+    }
+
+    fn has_too_many_keys(&self) -> bool {
+        !self.overflow.is_empty() && !self.is_transaction
+    }
+
+    /// Returns the shards that the command needs, given those that `place` says a call needs.
+    pub(super) fn placement(&self, place: &impl Fn(&RedisCall, Slot) -> CallPlacement) -> CallPlacement {
+        let first = place(&self.call, self.summary.slot);
+        let is_apart = |call: &RedisCall| call.slot().is_some_and(|slot| place(call, slot) != first);
+        if self.is_transaction && self.overflow.iter().any(is_apart) { CallPlacement::SeveralShards } else { first }
+    }
+
+    /// Takes the command's reply from the calls of a batch and their replies.
+    fn take_reply<'a>(&self, outputs: &mut impl Iterator<Item = (&'a RedisCall, RedisReply)>) -> RedisReply {
+        if !self.is_transaction {
+            return outputs.next().expect("each logged call has a reply").1;
+        }
+        let marked = outputs.take(1 + self.overflow.len()).map(|(call, mut output)| {
+            call.null_arrays().mark(&mut output);
+            output
+        });
+        RedisReply::List(marked.collect())
+    }
+
+    pub(super) fn error_reply(&self, error: &RequestError) -> RedisReply {
+        if self.summary.is_write { request_error_reply(error) } else { read_error_reply(error) }.into()
+    }
+
+    /// Counts the command's reply in the port's statistics. A transaction's commands were counted as they were queued.
+    fn record_stats(&self, port: &RedisPortState, reply: &RedisReply, client: &RedisClientInfo, timing: BatchTiming) {
+        if !self.is_transaction {
+            return port.record_command_stats(slice::from_ref(&self.call), slice::from_ref(reply), client, timing);
+        }
+        client.lock_details().command = "EXEC";
+        port.counters.of_this_thread().count_connection_command("EXEC", timing.0, reply);
+        if self.placement(&port.node.commands().call_placement_fn()) == CallPlacement::SeveralShards {
+            port.slow_commands().record_cross_shard_exec(client, port.node.wall_ms(), timing.0);
+        }
     }
 
     /// Returns `call`, with the arguments of the `overflow` calls appended.
@@ -101,7 +188,7 @@ impl PipelinedCall {
     }
 
     pub(super) fn reply_bytes_max(&self) -> usize {
-        self.call.reply_bytes_max()
+        self.calls().map(RedisCall::reply_bytes_max).sum()
     }
 }
 
@@ -112,11 +199,21 @@ impl ShardBatch {
 
     /// Returns a batch that takes no further commands, unless `commands` is empty.
     pub(super) fn with_commands(placement: CallPlacement, commands: Vec<PipelinedCall>) -> Self {
-        Self { placement, is_closed: !commands.is_empty(), commands, bytes: 0 }
+        let has_writes = commands.iter().any(|it| it.summary.is_write);
+        Self { placement, is_closed: !commands.is_empty(), commands, bytes: 0, calls: 0, has_writes }
     }
 
     pub(super) fn has_writes(&self) -> bool {
-        self.commands.first().is_some_and(|first| first.summary.is_write)
+        self.has_writes
+    }
+
+    fn has_outer_reads(&self) -> bool {
+        let is_read = |command: Option<&PipelinedCall>| command.is_some_and(|it| !it.summary.is_write);
+        self.has_writes && (is_read(self.commands.first()) || is_read(self.commands.last()))
+    }
+
+    fn has_transactions(&self) -> bool {
+        self.has_writes && self.commands.iter().any(|it| it.is_transaction)
     }
 
     /// Adds the shard's next command, or hands it back.
@@ -126,36 +223,42 @@ impl ShardBatch {
         bounds: WriteBatchLimits,
     ) -> Option<PipelinedCall> {
         self.bytes += next.summary.encoded_bytes;
+        self.calls += 1 + next.overflow.len();
         self.is_closed = self.is_closed || !self.can_accept(&next, bounds);
         if self.is_closed {
             return Some(next);
         }
+        self.has_writes |= next.summary.is_write;
         self.commands.push(next);
         None
     }
 
     fn can_accept(&self, next: &PipelinedCall, bounds: WriteBatchLimits) -> bool {
         let Some(first) = self.commands.first() else { return true };
-        let fits_kind = if first.summary.is_write {
-            self.commands.len() < bounds.commands_max
-                && (next.summary.is_write || bounds.takes_reads && !next.call.may_search_long())
-        } else {
-            self.commands.len() < limits::BATCH_CALLS_MAX && !next.summary.is_write
+        let fits_kind = match (self.has_writes, next.summary.is_write) {
+            (false, false) => true,
+            (false, true) => bounds.takes_outer_reads && can_be_outer_reads(&self.commands),
+            (true, is_write) => {
+                self.commands.len() < bounds.commands_max
+                    && (is_write || bounds.takes_reads && !next.call.may_search_long())
+            }
         };
         // Without a slot map, the next command may be for any shard.
         fits_kind
             && self.placement != CallPlacement::Shard(None)
             && self.bytes <= BATCH_BYTES_MAX
-            && first.overflow.is_empty()
-            && next.overflow.is_empty()
+            && self.calls <= limits::BATCH_CALLS_MAX
+            && !first.has_too_many_keys()
+            && !next.has_too_many_keys()
             && !first.is_killed
             && !next.is_killed
     }
 
-    /// Removes the reads after the batch's last write: they need not be logged.
-    pub(super) fn take_trailing_reads(&mut self) -> Vec<PipelinedCall> {
-        let last_write = self.commands.iter().rposition(|command| command.summary.is_write);
-        last_write.map_or_else(Vec::new, |at| self.commands.split_off(at + 1))
+    /// Removes the reads after the batch's last write, unless they stay as outer reads.
+    pub(super) fn take_trailing_reads(&mut self, bounds: WriteBatchLimits) -> Vec<PipelinedCall> {
+        let end = self.commands.iter().rposition(|command| command.summary.is_write).map(|last| last + 1);
+        let end = end.filter(|end| !(bounds.takes_outer_reads && can_be_outer_reads(&self.commands[*end..])));
+        end.map_or_else(Vec::new, |end| self.commands.split_off(end))
     }
 
     /// Runs the batch. `lent` is empty, and holds the batch's calls while they run. With `splits_for_quota`, a
@@ -170,14 +273,16 @@ impl ShardBatch {
         let (keys, started) = (sender.node.keys(), Instant::now());
         let deadline = started + port.timeout.duration;
         self.lend_calls(lent);
-        let (has_overflow, calls) = (!self.commands[0].overflow.is_empty(), &lent.calls);
+        let (has_transactions, calls) = (self.has_transactions(), &lent.calls);
         let shares_limits = self.has_writes() && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
         let mut stages = None;
         let mut result = if self.commands[0].is_killed {
             Ok(Ok(vec![KILLED.into()]))
-        } else if has_overflow {
+        } else if has_transactions && Mutant::TransactionDivided.is_enabled() {
+            Box::pin(mutant_run_one_by_one(sender.node, calls, deadline)).await.map(Ok)
+        } else if self.commands[0].has_too_many_keys() || has_transactions && self.commands.len() == 1 {
             keys.exec_transaction(Vec::new(), calls.clone(), deadline).await.map(replies_unless_undone)
-        } else if shares_limits {
+        } else if shares_limits || has_transactions || self.has_outer_reads() {
             keys.run_calls_or_undo(calls.clone(), deadline).await.map(replies_unless_undone)
         } else if splits_for_quota && 1 < calls.len() && keys.may_borrow_for_calls(calls) {
             let response = keys.try_pipeline(calls.clone(), deadline).await;
@@ -202,8 +307,11 @@ impl ShardBatch {
 
     pub(super) fn lend_calls(&mut self, lent: &mut ClientCalls) {
         lent.summaries.extend(self.commands.iter().map(|it| it.summary));
-        lent.calls.extend(self.commands.iter_mut().map(|it| it.call.take()));
-        lent.calls.extend(self.commands[0].overflow.iter().cloned());
+        lent.calls.extend(self.calls_mut().map(RedisCall::take));
+    }
+
+    fn calls_mut(&mut self) -> impl Iterator<Item = &mut RedisCall> {
+        self.commands.iter_mut().flat_map(|it| std::iter::once(&mut it.call).chain(&mut it.overflow))
     }
 
     /// Judges and counts a run of the batch, and takes its calls back.
@@ -214,49 +322,84 @@ impl ShardBatch {
         ClientCalls { calls, summaries, .. }: &mut ClientCalls,
         BatchRun { result, took, stages }: BatchRun,
     ) -> ShardBatchOutcome {
-        let has_overflow = !self.commands[0].overflow.is_empty();
-        let is_logged = self.has_writes() || has_overflow;
-        let count = self.commands.len();
-        let outcome = match result {
-            Ok(Ok(outputs)) if has_overflow => ShardBatchOutcome::Replies(vec![ReplyMerge::Sum.merge(outputs)]),
-            Ok(Ok(outputs)) => ShardBatchOutcome::Replies(outputs),
-            Ok(Err(why)) if has_overflow => ShardBatchOutcome::Replies(vec![why.into()]),
-            // Each attempt may run a script until its time is up.
-            Ok(Err(why)) if calls.iter().any(|it| it.as_script().is_some()) => {
-                let is_killed = |call: &RedisCall| why == KILLED && call.as_script().is_some();
-                self.commands.iter_mut().zip(&*calls).for_each(|(it, call)| it.is_killed = is_killed(call));
-                ShardBatchOutcome::TooLarge(1)
-            }
-            Ok(Err(_)) => ShardBatchOutcome::TooLarge(count.div_ceil(4)),
-            Err(error) if is_logged && 1 < count && is_acl_or_space_refusal(&error) => {
-                ShardBatchOutcome::TooLarge(count.div_ceil(4))
-            }
-            Err(error) => ShardBatchOutcome::Failed(error),
+        let outcome = self.judge(result, calls, took < port.timeout.duration);
+        let errors: Vec<_> = match &outcome {
+            ShardBatchOutcome::Failed(error) => self.commands.iter().map(|it| it.error_reply(error)).collect(),
+            ShardBatchOutcome::Replies(_) | ShardBatchOutcome::TooLarge(_) => Vec::new(),
         };
+        let has_transactions = self.has_transactions();
         match &outcome {
+            _ if has_transactions => {}
             ShardBatchOutcome::Replies(outputs) => {
                 if let Some(tracking) = tracking {
                     tracking.count_own_writes(calls, outputs);
                 }
                 port.record_command_stats(calls, outputs, client, (took, stages))
             }
-            ShardBatchOutcome::Failed(error) => {
-                let failed = |it: &PipelinedCall| {
-                    RedisReply::from(if it.summary.is_write {
-                        request_error_reply(error)
-                    } else {
-                        read_error_reply(error)
-                    })
-                };
-                let outputs: Vec<_> = self.commands.iter().map(failed).collect();
-                port.record_command_stats(calls, &outputs, client, (took, stages));
-            }
+            ShardBatchOutcome::Failed(_) => port.record_command_stats(calls, &errors, client, (took, stages)),
             ShardBatchOutcome::TooLarge(_) => {}
         }
-        self.commands.iter_mut().zip(calls.drain(..)).for_each(|(command, call)| command.call = call);
+        self.calls_mut().zip(calls.drain(..)).for_each(|(place, call)| *place = call);
         summaries.clear();
+        if has_transactions {
+            let replies = if let ShardBatchOutcome::Replies(replies) = &outcome { replies } else { &errors };
+            self.commands
+                .iter()
+                .zip(replies)
+                .for_each(|(it, reply)| it.record_stats(port, reply, client, (took, stages)));
+        }
         outcome
     }
+
+    /// Says what follows from a run of the batch, whose calls are `lent`.
+    fn judge(&mut self, result: BatchResult, lent: &[RedisCall], has_time_left: bool) -> ShardBatchOutcome {
+        let (has_too_many_keys, count) = (self.commands[0].has_too_many_keys(), self.commands.len());
+        match result {
+            Ok(Ok(outputs)) if has_too_many_keys => ShardBatchOutcome::Replies(vec![ReplyMerge::Sum.merge(outputs)]),
+            Ok(Ok(outputs)) if self.has_transactions() => {
+                let outputs = &mut lent.iter().zip(outputs);
+                ShardBatchOutcome::Replies(self.commands.iter().map(|it| it.take_reply(outputs)).collect())
+            }
+            Ok(Ok(outputs)) => ShardBatchOutcome::Replies(outputs),
+            Ok(Err(why)) if has_too_many_keys => ShardBatchOutcome::Replies(vec![why.into()]),
+            Ok(Err(why)) if count == 1 && self.has_transactions() => {
+                ShardBatchOutcome::Replies(vec![why.to_execabort_error().into()])
+            }
+            // Each attempt may run a script until its time is up.
+            Ok(Err(why)) if lent.iter().any(|it| it.as_script().is_some()) => {
+                let mut first = 0;
+                for command in &mut self.commands {
+                    command.is_killed = why == KILLED && lent[first].as_script().is_some();
+                    first += 1 + command.overflow.len();
+                }
+                ShardBatchOutcome::TooLarge(1)
+            }
+            Ok(Err(_)) => ShardBatchOutcome::TooLarge(count.div_ceil(4)),
+            Err(error) if self.has_writes && 1 < count && is_acl_or_space_refusal(&error) => {
+                ShardBatchOutcome::TooLarge(count.div_ceil(4))
+            }
+            // What refuses writes may serve reads.
+            Err(RequestError::NotApplied(_)) if self.has_outer_reads() && has_time_left => {
+                ShardBatchOutcome::TooLarge(count)
+            }
+            Err(error) => ShardBatchOutcome::Failed(error),
+        }
+    }
+}
+
+/// For a bug that fault tests plant: gives each call a commit of its own.
+async fn mutant_run_one_by_one(
+    node: &Node,
+    calls: &[RedisCall],
+    deadline: Instant,
+) -> Result<Vec<RedisReply>, RequestError> {
+    let mut replies = Vec::new();
+    for call in calls {
+        replies.extend(
+            node.keys().run_calls(&mut vec![call.clone()], ReadConsistency::Linearizable, deadline).await?.body,
+        );
+    }
+    Ok(replies)
 }
 
 fn replies_unless_undone(result: WriteResult) -> Result<Vec<RedisReply>, Failure> {

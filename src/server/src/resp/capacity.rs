@@ -184,6 +184,16 @@ impl ConnectionMemory {
         Some(in_flight)
     }
 
+    /// Raises such a reservation, if that needs no wait.
+    pub(super) fn try_grow_in_flight_reply_bytes(
+        &self,
+        in_flight: &mut Option<MemoryReservation>,
+        reply_bytes_max: impl FnOnce() -> usize,
+    ) -> bool {
+        let Some(budget) = &self.capacity.in_flight else { return true };
+        in_flight.get_or_insert_with(|| MemoryReservation::empty(budget)).try_resize(reply_bytes_max())
+    }
+
     /// Whether a write that may have a large reply must reserve memory first.
     pub(super) fn is_shared_reply_pool_overdrawn(&self) -> bool {
         self.capacity.replies.bytes / 2 < self.capacity.overdraft_bytes.load(Relaxed)

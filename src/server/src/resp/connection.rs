@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use steadfast_codec::limits;
+use steadfast_raft::replica::write::returning::as_one_client;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -38,7 +39,7 @@ where
 {
     let mut wire = open_wire(stream, &port, &client);
     let mut session = RedisSession::new(Arc::clone(&port), Arc::clone(&client));
-    if serve_commands(&mut wire, &mut session, &port).await.is_err() {
+    if as_one_client(serve_commands(&mut wire, &mut session, &port)).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");
         if client.must_close() && port.sends_clients_away() {
             // Closing a socket with unread bytes resets it, which can lose the last replies.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use steadfast_codec::Feature;
 use steadfast_codec::limits;
 use steadfast_codec::types::Value;
+use steadfast_config::PipelineOrder;
 use steadfast_lua::declares_no_writes;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::Node;
@@ -133,6 +134,7 @@ impl RedisSession {
                     self.execute_queued_calls(pipeline, wire).await?;
                     Box::pin(self.execute_blocking_call(&call, wait, pipeline, wire)).await?;
                 }
+                ClassifiedRedisCommand::Connection(args) if self.pipeline_transaction_command(&args, pipeline) => {}
                 ClassifiedRedisCommand::Connection(args) => {
                     // A connection command runs after the commands before it.
                     self.execute_queued_calls(pipeline, wire).await?;
@@ -319,9 +321,9 @@ impl RedisSession {
                 wire.memory.reserve_replies_or_overdraw(pipeline.buffered_reply_bytes() + wire.replies.len());
                 continue;
             }
-            let in_flight = pipeline.reserve_round(wire).await?;
             let sender =
                 RespShardBatchExecutor { client: &self.client, node: self.node_for_calls(), consistency, tracking };
+            let in_flight = pipeline.reserve_round(sender, wire).await?;
             let round = {
                 let round = pin!(pipeline.execute_round(&self.port, sender, &mut wire.memory));
                 push_while(self.tracking.receiver(self.protocol), round, &mut wire.replies, &mut wire.stream).await
@@ -565,20 +567,59 @@ impl RedisSession {
                 // An `EVALSHA` after it is parsed before `EXEC`, which loads it again and reports any error.
                 drop(self.port.node.commands().load_script(text).await);
             }
-            let mut call = self.parse_for_transaction(command, args);
-            if command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::ModifiesTransaction))
-                && let Some(modifiers) = self.transaction.modifiers_mut()
-            {
-                call = call.and_then(|call| add_modifier(modifiers, args).map(|()| call));
-            }
-            let queued = call.and_then(|call| self.transaction.enqueue(call, args, &self.port.node));
-            let queued = queued.inspect_err(|_| self.transaction.mark_failed_if_open());
-            return queued.map_or_else(RedisReply::from, |()| RedisReply::Status("QUEUED".into()));
+            return self.queue_in_multi(command, args);
         }
         if is_keyless_subcommand(args) {
             return answer_keyless_subcommand(&self.port, args);
         }
         COMMANDS.run(self, args).await
+    }
+
+    fn queue_in_multi(&mut self, command: Option<&ConnectionCommandSpec>, args: &[Bytes]) -> RedisReply {
+        let mut call = self.parse_for_transaction(command, args);
+        if command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::ModifiesTransaction))
+            && let Some(modifiers) = self.transaction.modifiers_mut()
+        {
+            call = call.and_then(|call| add_modifier(modifiers, args).map(|()| call));
+        }
+        let queued = call.and_then(|call| self.transaction.enqueue(call, args, &self.port.node));
+        let queued = queued.inspect_err(|_| self.transaction.mark_failed_if_open());
+        queued.map_or_else(RedisReply::from, |()| RedisReply::Status("QUEUED".into()))
+    }
+
+    /// Takes `MULTI`, a command on data after it, or the `EXEC` of a plain transaction, without waiting for the commands
+    /// before. So a transaction can share its commit with its neighbours. Returns `false` for anything else.
+    fn pipeline_transaction_command(&mut self, args: &[Bytes], pipeline: &mut CommandPipeline) -> bool {
+        let is_only = |name| args.len() == 1 && is_keyword(&args[0], name);
+        let is_open = self.transaction.is_open();
+        if !(is_open || is_only("MULTI")) || !self.may_pipeline_transactions() {
+            return false;
+        }
+        if is_only("EXEC") {
+            let is_contested = self.transaction.contested_keys(&self.port).is_some();
+            let calls = if is_contested { None } else { self.transaction.take_plain_calls() };
+            return calls.map(|calls| pipeline.push_transaction(calls)).is_some();
+        }
+        let started = Instant::now();
+        let (name, reply) = match CommandSpec::by_name(&args[0]) {
+            _ if !is_open => ("MULTI", self.transaction.begin().unwrap_or_else(RedisReply::from)),
+            Some((_, spec)) if COMMANDS.find_by_name(&args[0]).is_none() => {
+                (spec.name, self.queue_in_multi(None, args))
+            }
+            Some(_) | None => return false,
+        };
+        self.client.lock_details().command = name;
+        self.port.counters.of_this_thread().count_connection_command(name, started.elapsed(), &reply);
+        pipeline.push_reply(reply);
+        true
+    }
+
+    fn may_pipeline_transactions(&self) -> bool {
+        let commands = self.port.node.commands();
+        (!self.needs_login() && !self.is_subscribe_only())
+            && (self.reply_mode == ReplyMode::On && self.tracking.on.is_none())
+            && self.port.order == PipelineOrder::Connection
+            && (commands.allows_cross_slot() && commands.exceeding_limit_aborts_txn())
     }
 
     fn subscriber_mode_error(&self, args: &[Bytes]) -> Failure {

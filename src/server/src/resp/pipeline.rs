@@ -20,7 +20,7 @@ use smallvec::{SmallVec, smallvec};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_config::PipelineOrder;
-use steadfast_raft::node::api::RequestError;
+use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_service::commands::placement::CallPlacement;
 use steadfast_service::keys::large_replies::MgetItem;
 use steadfast_service::keys::rounds::ClientCalls;
@@ -40,7 +40,7 @@ use super::capacity::{CLIENT_REPLIES_BYTES_MAX, ConnectionMemory};
 use super::clients::RedisClientDisconnected;
 use super::port::RedisPortState;
 use super::recycle::{recycle_calls, recycle_list};
-use super::reply::{ReplyBuffer, RespVersion, read_error_reply, request_error_reply};
+use super::reply::{ReplyBuffer, RespVersion, read_error_reply};
 use super::round::RoundPlanner;
 use super::split::{CrossSlotReplyMerge, CrossSlotSplitCommand};
 use super::wire::BufferedRedisConnection;
@@ -74,6 +74,8 @@ pub(crate) struct CommandPipeline {
     /// Whether a batch is split to borrow quota: not once a lone write has found no room, since a full namespace would
     /// take commits for each command.
     splits_for_quota: bool,
+    /// Whether the next round may log [outer reads](super::batch). `None`: not any more, since a batch was refused.
+    takes_outer_reads: Option<bool>,
     /// Whether a write was or may have been applied.
     has_written: bool,
     /// The position of a read that must be streamed. No later command runs before it.
@@ -118,6 +120,7 @@ impl Default for CommandPipeline {
             round_commands_max: usize::MAX,
             writes_max: limits::BATCH_CALLS_MAX,
             splits_for_quota: true,
+            takes_outer_reads: Some(false),
             has_written: false,
             large_read_at: None,
             may_gather: true,
@@ -192,14 +195,16 @@ impl CommandPipeline {
 
     pub(super) fn push_split(&mut self, CrossSlotSplitCommand { subcalls, merge }: CrossSlotSplitCommand) {
         let first = self.results.len();
-        for mut calls in subcalls {
-            let subcall = PipelinedCall::new(
-                self.results.len(),
-                PreparedCall::new(calls.remove(0)).expect("it has the keys of a slot"),
-            );
-            self.enqueue(PipelinedCall { overflow: calls, split_from: Some(first), ..subcall });
+        for calls in subcalls {
+            self.enqueue(PipelinedCall::subcall(self.results.len(), calls, first));
         }
         self.replies.push_back(PipelinedReplyShape::Merged(merge, first..self.results.len()));
+    }
+
+    /// Adds the `EXEC` of a transaction that has only these calls.
+    pub(super) fn push_transaction(&mut self, calls: Vec<RedisCall>) {
+        self.replies.push_back(PipelinedReplyShape::Single(self.results.len(), NullArrays::None));
+        self.enqueue(PipelinedCall::transaction(self.results.len(), calls));
     }
 
     fn enqueue(&mut self, command: PipelinedCall) {
@@ -224,10 +229,19 @@ impl CommandPipeline {
     /// dropped once the round has run.
     pub(crate) async fn reserve_round(
         &mut self,
+        sender: RespShardBatchExecutor<'_>,
         wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
     ) -> Result<Option<MemoryReservation>, RedisClientDisconnected> {
         wire.send_if_large(self.buffered_reply_bytes).await?;
-        let in_flight = wire.memory.reserve_in_flight_reply_bytes(|| self.reply_bound_from_first_write()).await;
+        let first_write = self.waiting.iter().position(|it| it.summary.is_write).unwrap_or(self.waiting.len());
+        let mut in_flight = wire.memory.reserve_in_flight_reply_bytes(|| self.reply_bound_from(first_write)).await;
+        // Outer reads only save time, so they wait for no memory.
+        let takes_outer_reads = (first_write < self.waiting.len() && 1 < self.waiting.len())
+            && sender.consistency == ReadConsistency::Linearizable
+            && sender.node.are_peers_far()
+            && !wire.memory.is_shared_reply_pool_overdrawn()
+            && wire.memory.try_grow_in_flight_reply_bytes(&mut in_flight, || self.reply_bound_from(0));
+        self.takes_outer_reads = self.takes_outer_reads.map(|_| takes_outer_reads);
         if wire.memory.is_shared_reply_pool_overdrawn()
             && let Some(bytes) = self.cap_round_at_large_reply()
         {
@@ -250,10 +264,9 @@ impl CommandPipeline {
         wire.memory.reserve_replies(self.buffered_reply_bytes + bytes).await
     }
 
-    /// Estimates the bytes of replies that the next commands can get from the Raft log, up to those of one batch.
-    fn reply_bound_from_first_write(&self) -> usize {
-        let logged = self.waiting.iter().skip_while(|command| !command.summary.is_write);
-        logged.map(PipelinedCall::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
+    /// Estimates the bytes of replies that the commands from `first` on can get from the log, up to those of one batch.
+    fn reply_bound_from(&self, first: usize) -> usize {
+        self.waiting[first..].iter().map(PipelinedCall::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
     }
 
     /// Limits which commands run together next, while the memory for replies is overdrawn. A reply from the Raft log
@@ -325,7 +338,7 @@ impl CommandPipeline {
     /// Takes the only command, which needs no grouping: most clients send one at a time.
     fn take_lone_command(&mut self, port: &RedisPortState) -> Option<ShardBatch> {
         let ([lone], None) = (&self.waiting[..], self.large_read_at) else { return None };
-        let placement = port.node.commands().call_placement_fn()(&lone.call, lone.summary.slot);
+        let placement = lone.placement(&port.node.commands().call_placement_fn());
         if placement == CallPlacement::SeveralShards {
             return None;
         }
@@ -335,10 +348,9 @@ impl CommandPipeline {
     /// Takes the commands that run together next, in batches.
     fn next_batches(&mut self, port: &RedisPortState) -> Vec<ShardBatch> {
         let is_first_round = self.waiting.len() == self.results.len();
-        let bounds = WriteBatchLimits {
-            commands_max: self.writes_max,
-            takes_reads: port.node.commands().exceeding_limit_aborts_txn(),
-        };
+        let takes_reads = port.node.commands().exceeding_limit_aborts_txn();
+        let takes_outer_reads = takes_reads && self.takes_outer_reads == Some(true);
+        let bounds = WriteBatchLimits { commands_max: self.writes_max, takes_reads, takes_outer_reads };
         let mut batches: Vec<ShardBatch> = Vec::new();
         let mut later = Vec::new();
         let ready =
@@ -346,11 +358,12 @@ impl CommandPipeline {
         let place = port.node.commands().call_placement_fn();
         let can_cross = port.node.commands().can_cross_shards();
         let planner = RoundPlanner {
-            place: |command: &PipelinedCall| place(&command.call, command.summary.slot),
+            place: |command: &PipelinedCall| command.placement(&place),
             // Beside release 0.2 no batch can cross shards, and a round for each command would outlast clients' timeouts.
             order: if can_cross && !Mutant::PipelineReordered.is_enabled() { port.order } else { PipelineOrder::Shard },
             scripts_cross: can_cross,
             may_gather: can_cross && self.may_gather,
+            takes_outer_reads,
         };
         let placements = planner.destinations(&self.waiting[..self.round_commands_max.min(ready)]);
         for (command, placement) in self.waiting.drain(..placements.len()).zip(placements) {
@@ -360,7 +373,7 @@ impl CommandPipeline {
             });
             later.extend(batches[at].push_or_close_and_return(command, bounds));
         }
-        later.extend(batches.iter_mut().flat_map(ShardBatch::take_trailing_reads));
+        later.extend(batches.iter_mut().flat_map(|batch| batch.take_trailing_reads(bounds)));
         // Reads are much quicker than writes. If writes follow them, let those of all shards share one wait for the
         // disk.
         let has_writes_later = later.iter().any(|command| command.summary.is_write);
@@ -405,7 +418,7 @@ impl CommandPipeline {
                     found.push((batch, outputs));
                 }
                 ShardBatchOutcome::TooLarge(commands_max) => {
-                    self.writes_max = self.writes_max.min(commands_max);
+                    (self.writes_max, self.takes_outer_reads) = (self.writes_max.min(commands_max), None);
                     self.requeue(batch.commands);
                 }
                 ShardBatchOutcome::Failed(error) => failed.push((batch, error)),
@@ -468,7 +481,7 @@ impl CommandPipeline {
             unavailable.insert(shard);
         }
         let place = port.node.commands().call_placement_fn();
-        let is_hit = |command: &PipelinedCall| match place(&command.call, command.summary.slot) {
+        let is_hit = |command: &PipelinedCall| match command.placement(&place) {
             CallPlacement::Shard(Some(shard)) => unavailable.contains(&shard),
             CallPlacement::Shard(None) | CallPlacement::SeveralShards => true,
         };
@@ -479,9 +492,8 @@ impl CommandPipeline {
             !is_gathered || !unavailable.is_empty() && (loses_coordinator || batch.commands.iter().any(is_hit));
         let (failed, spared): (Vec<_>, Vec<_>) =
             batch.commands.into_iter().partition(|command| !is_gathered || !is_explained || is_hit(command));
-        for PipelinedCall { position, summary, .. } in failed {
-            let why = if summary.is_write { request_error_reply(error) } else { read_error_reply(error) };
-            self.set_result(position, why.into());
+        for command in failed {
+            self.set_result(command.position, command.error_reply(error));
         }
         self.requeue(spared);
         let is_behind = |command: &mut PipelinedCall| is_outage && (!is_explained || is_hit(command));

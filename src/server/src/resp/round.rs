@@ -10,7 +10,7 @@ use steadfast_codec::limits;
 use steadfast_config::PipelineOrder;
 use steadfast_service::commands::placement::CallPlacement;
 
-use super::batch::PipelinedCall;
+use super::batch::{PipelinedCall, can_be_outer_reads};
 
 /// Writes that change shards at most this often go to one shard after another: a commit across shards takes three
 /// entries in a row too, and pauses its shards.
@@ -24,6 +24,7 @@ pub(super) struct RoundPlanner<F> {
     pub(super) scripts_cross: bool,
     /// Whether commands for different shards may share a batch.
     pub(super) may_gather: bool,
+    pub(super) takes_outer_reads: bool,
 }
 
 impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
@@ -43,6 +44,25 @@ impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
     fn one_batch(&self, commands: &[PipelinedCall]) -> Vec<CallPlacement> {
         let whole = commands.iter().take(limits::BATCH_CALLS_MAX).take_while(|it| it.split_from.is_none());
         let commands = &commands[..whole.count().max(1)];
+        self.with_outer_reads(commands).unwrap_or_else(|| self.first_reads_or_writes(commands))
+    }
+
+    /// Returns the destinations of one batch that has all writes, and the reads before them. It has those after them too,
+    /// if that adds no shard.
+    fn with_outer_reads(&self, commands: &[PipelinedCall]) -> Option<Vec<CallPlacement>> {
+        let first = commands.iter().position(|it| it.summary.is_write).filter(|_| self.takes_outer_reads)?;
+        let end = commands.iter().rposition(|it| it.summary.is_write)? + 1;
+        let placement = *self.first_reads_or_writes(&commands[first..]).get(end - first - 1)?;
+        let fit = |reads: &[PipelinedCall]| {
+            can_be_outer_reads(reads)
+                && (placement == CallPlacement::SeveralShards && self.may_gather
+                    || reads.iter().all(|it| (self.place)(it) == placement))
+        };
+        let count = if fit(&commands[end..]) { commands.len() } else { end };
+        fit(&commands[..first]).then(|| vec![placement; count])
+    }
+
+    fn first_reads_or_writes(&self, commands: &[PipelinedCall]) -> Vec<CallPlacement> {
         let count = if commands[0].summary.is_write {
             commands.iter().rposition(|it| it.summary.is_write).map_or(1, |last| last + 1)
         } else {

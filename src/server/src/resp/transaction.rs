@@ -333,6 +333,18 @@ impl MultiState {
         Ok(())
     }
 
+    /// Ends the open transaction and returns its calls, if running those atomically is all that `EXEC` has to do.
+    pub(super) fn take_plain_calls(&mut self) -> Option<Vec<RedisCall>> {
+        let is_guarded = self.is_watching() || self.failed_watches != WatchCommandErrors::None;
+        // Functions and commands about all keys count as scripts.
+        let is_plain = |queue: &mut MultiQueue| {
+            (queue.aborted.is_none() && queue.modifiers.is_none())
+                && (queue.deferred.is_empty() && queue.rewritten.is_empty() && !queue.calls.is_empty())
+                && queue.calls.iter().all(|call| call.as_script().is_none())
+        };
+        self.queue.take_if(|queue| !is_guarded && is_plain(queue)).map(|queue| queue.calls)
+    }
+
     /// Runs the queued calls. Returns their outputs and the commands left to the connection; `None` if a watched key
     /// has changed.
     pub(super) async fn exec(

@@ -330,6 +330,7 @@ impl Draw {
             "PUT /v1/roles/other {\"read\":[\"k\"]}",
             "DELETE /v1/roles/other",
             "POST /v1/users/other {\"roles\":[]}",
+            "PUT /v1/users/other/acl {\"rules\":[\"on\",\">secret-of-other\",\"~k*\",\"+@all\"]}",
             "DELETE /v1/users/other",
             "POST /v1/users/other/tokens/main {}",
             "DELETE /v1/users/other/tokens/main",
@@ -349,6 +350,9 @@ impl Draw {
                     "POST /v1/cluster/finish-upgrade",
                     "POST /v1/cluster/init {\"nodes\":[\"m1:7401\"]}",
                     "POST /v1/backup/stored {\"taken_at_ms\":1800000000000}",
+                    "POST /v1/jobs {\"kind\":\"backup\",\"place\":\"/b\",\"taken_at_ms\":1800000000000}",
+                    "DELETE /v1/jobs/1",
+                    "POST /v1/move/check {\"logins\":[],\"commands\":[\"get\",\"json.get\"]}",
                     "PUT /v1/namespaces/other {\"prefix\":\"z\"} ; DELETE /v1/namespaces/other",
                 ];
                 self.pick(&others).to_owned()

@@ -18,10 +18,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use steadfast_codec::types::{Database, NodeId};
+use steadfast_codec::types::{Database, Key, NodeId};
 use steadfast_codec::{Feature, layout};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_raft::replica::waits::RemoteWaiters;
 use steadfast_state::entry::call::RedisCall;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -227,6 +228,17 @@ fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K, by: usize) {
     *count -= by;
     if *count == 0 {
         counts.remove(key);
+    }
+}
+
+impl RemoteWaiters for WaiterCensus {
+    fn wait_for_any(&self, keys: &[Key]) -> bool {
+        if self.is_empty() {
+            return false;
+        }
+        let table = self.table.lock();
+        let lines = keys.iter().filter_map(|key| table.keys.get(&hash_key(key.db(), key.as_bytes())));
+        lines.flat_map(BTreeMap::values).flat_map(BTreeMap::keys).any(|member| matches!(member, Member::Peer(_)))
     }
 }
 

@@ -17,6 +17,9 @@ const BACKUP_AGE_MS_MAX: u64 = 25 * 3_600_000;
 const SKEW_FACTOR: u64 = 2;
 const SKEW_KEYS_MIN: u64 = 1_000;
 const SKEW_BYTES_MIN: u64 = 64 << 20;
+/// Automatic shards are merged up to these sizes.
+const MERGED_KEYS_MAX: u64 = 12_500_000;
+const MERGED_BYTES_MAX: u64 = 4 << 30;
 
 /// The settings that make a request or an election depend on the node, if they differ.
 const SHARED_SETTINGS: [&str; 17] = [
@@ -411,30 +414,53 @@ pub(super) const SKEW: Check = Check {
         let keys = data_shards(facts).map(|shard| shard.keys);
         Some(format!("{} to {} keys per shard", keys.clone().min()?, keys.max()?))
     },
-    rules: &[Rule {
-        code: "shard-skewed",
-        scope: Scope::Doctor,
-        severity: Severity::Warning,
-        when: "a shard has twice as much per slot as the others, and 1,000 keys or 64 MiB",
-        what: "one shard has far more than its share, and its leader's one thread does all of its writes",
-        fix: "use more than one {tag} in key names, and split large keys: `steadfast keys --big` lists them",
-        examine: |facts| {
-            let skewed = |size: fn(&ShardSummary) -> u64, size_min: u64, format: fn(u64) -> String| {
-                // Nodes that name no slots have equal shards.
-                let slots =
-                    |shard: &ShardSummary| shard.slots.map_or(1, |(first, last)| (first..=last).len().max(1) as u64);
-                let large = data_shards(facts).filter(|shard| size_min <= size(shard));
-                let top = large.max_by(|one, other| (size(one) * slots(other)).cmp(&(size(other) * slots(one))))?;
-                let others = data_shards(facts).filter(|shard| shard.id != top.id);
-                let mean = (slots(top) * others.clone().map(size).sum::<u64>()).checked_div(others.map(slots).sum())?;
-                let text =
-                    format!("s{} has {}, the others {} in as many slots", top.id, format(size(top)), format(mean));
-                (SKEW_FACTOR * mean < size(top)).then(|| Evidence::new(text))
-            };
-            let by_keys = skewed(|shard| shard.keys, SKEW_KEYS_MIN, |keys| format!("{keys} keys"));
-            by_keys.into_iter().chain(skewed(|shard| shard.bytes, SKEW_BYTES_MIN, format_size)).collect()
+    rules: &[
+        Rule {
+            code: "shard-skewed",
+            scope: Scope::Doctor,
+            severity: Severity::Warning,
+            when: "a shard has twice as much per slot as the others, and 1,000 keys or 64 MiB",
+            what: "one shard has far more than its share, and its leader's one thread does all of its writes",
+            fix: "use more than one {tag} in key names, and split large keys: `steadfast keys --big` lists them",
+            examine: |facts| {
+                let skewed = |size: fn(&ShardSummary) -> u64, size_min: u64, format: fn(u64) -> String| {
+                    // Nodes that name no slots have equal shards.
+                    let slots = |shard: &ShardSummary| {
+                        shard.slots.map_or(1, |(first, last)| (first..=last).len().max(1) as u64)
+                    };
+                    let large = data_shards(facts).filter(|shard| size_min <= size(shard));
+                    let top = large.max_by(|one, other| (size(one) * slots(other)).cmp(&(size(other) * slots(one))))?;
+                    let others = data_shards(facts).filter(|shard| shard.id != top.id);
+                    let mean =
+                        (slots(top) * others.clone().map(size).sum::<u64>()).checked_div(others.map(slots).sum())?;
+                    let text =
+                        format!("s{} has {}, the others {} in as many slots", top.id, format(size(top)), format(mean));
+                    (SKEW_FACTOR * mean < size(top)).then(|| Evidence::new(text))
+                };
+                let by_keys = skewed(|shard| shard.keys, SKEW_KEYS_MIN, |keys| format!("{keys} keys"));
+                by_keys.into_iter().chain(skewed(|shard| shard.bytes, SKEW_BYTES_MIN, format_size)).collect()
+            },
         },
-    }],
+        Rule {
+            code: "shards-unneeded",
+            scope: Scope::Production,
+            severity: Severity::Note,
+            when: "several fixed shards are all on the same nodes, and have at most 4 GiB and 12.5 million keys together",
+            what: "the data would fit into one shard; pipelines and transactions across shards take two to three times as long",
+            fix: "let the cluster merge and split shards as it needs: `steadfast cluster shards auto`",
+            examine: |facts| {
+                let shards = data_shards(facts);
+                let (keys, bytes) =
+                    (shards.clone().map(|it| it.keys).sum::<u64>(), shards.clone().map(|it| it.bytes).sum());
+                let (count, is_small) = (shards.count(), keys <= MERGED_KEYS_MAX && bytes <= MERGED_BYTES_MAX);
+                let are_unneeded = !facts.status.auto_shards && 1 < count && facts.hosts.len() == 1 && is_small;
+                are_unneeded
+                    .then(|| Evidence::new(format!("{count} shards have {}", format_size(bytes))))
+                    .into_iter()
+                    .collect()
+            },
+        },
+    ],
 };
 
 fn data_shards(facts: &HealthFacts) -> impl Iterator<Item = &ShardSummary> + Clone {
