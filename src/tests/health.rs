@@ -51,7 +51,7 @@ fn sound_node(id: u32) -> NodeFacts {
     let (nodes, shards): (Value, Value) = ((1..=3).map(peer).collect(), (0..=3).map(shard).collect());
     let view = json!({
         "cluster": "c1", "node": id, "version": "0.3.0", "stopping": false, "certificate_days": 30, "age_ms": 0,
-        "nodes": nodes, "shards": shards,
+        "nodes": nodes, "shards": shards, "auto_shards": true,
     });
     let diagnostics = json!({
         "now_ms": NOW_MS, "unoptimised": false, "holds_upgrade": false, "unauthenticated": false,
@@ -310,6 +310,7 @@ const PROVOCATIONS: &[Provocation] = &[
     ),
     ("shard-skewed", Warn, "s2 has 10001 keys, the others 5000 keys", |it| it.status.shards[2].keys = 10_001),
     ("shard-skewed", Warn, "s3 has 1.0GiB, the others 256MiB", |it| it.status.shards[3].bytes = GIB),
+    ("shards-unneeded", Note, "3 shards have 768MiB", |it| it.status.auto_shards = false),
 ];
 
 fn provoked(provoke: fn(&mut HealthFacts)) -> HealthFacts {

@@ -26,7 +26,8 @@ use crate::node::api::{
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
-use crate::replica::write::propose::{AppliedProposal, ProposalError};
+use crate::replica::write::error::ProposalError;
+use crate::replica::write::propose::AppliedProposal;
 use crate::replica::write::script_runner::TrialVerdict;
 use crate::replica::write::scripts::TrialError;
 use crate::replica::write::tags::TermTag;

@@ -41,7 +41,7 @@ use super::snapshots::compaction::{SnapshotQueue, acquire_snapshot_permit};
 use super::time::ShardClock;
 use super::types::OpenraftTypeConfig;
 use super::write::capacity::NodeMemoryCapacity;
-use super::write::propose::{self, ProposalError};
+use super::write::error::{ProposalError, classify_write_error};
 use super::{ProposalPacer, Shard};
 
 mod proposals;
@@ -147,14 +147,14 @@ fn forward_to_leader(reason: ForwardReason) -> ForwardToLeader<OpenraftTypeConfi
 fn forward_to_leader_error_means_not_appended() {
     for reason in [ForwardReason::NotLeader, ForwardReason::LeadershipTransfer, ForwardReason::LeaseExpired] {
         let error = ClientWriteError::ForwardToLeader(forward_to_leader(reason));
-        assert_eq!(propose::classify_write_error(&error), ProposalError::NotLeader);
+        assert_eq!(classify_write_error(&error), ProposalError::NotLeader);
     }
 }
 
 #[test]
 fn appended_then_discarded_entry_has_an_unknown_outcome() {
     let error = ClientWriteError::LogEntryDiscarded(forward_to_leader(ForwardReason::NotLeader));
-    assert_eq!(propose::classify_write_error(&error), ProposalError::LeaderChanged);
+    assert_eq!(classify_write_error(&error), ProposalError::LeaderChanged);
 }
 
 const SHARDS: u32 = 5;

@@ -18,11 +18,6 @@
 //! refused instead, because it may have locks in other shards. It is also refused during a hold, and while a hold or a
 //! parked command needs the shard to be without parts. A command of several clients is refused too, rather than parked:
 //! those whose slots are free must not wait.
-//!
-//! # Errors
-//!
-//! One match, without a wildcard, classifies openraft's write errors: an upgrade that adds a variant fails to compile
-//! until someone decides whether it may have taken effect (decisions 1 and 3).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,7 +26,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason};
 use openraft::raft::ClientWriteResult;
 use openraft::{Raft, ServerState};
 use steadfast_codec::limits;
@@ -51,6 +45,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::error::{ProposalError, classify_write_error};
 use super::eviction::EvictionTracker;
 use super::growth::GrowthReservation;
 use super::hold::HoldRequest;
@@ -570,8 +565,8 @@ impl ProposeLoop {
             replies.push(oneshot::channel().0);
         }
         let pause = self.replica.write_pause(&entry);
-        let overlaps = self.network.gate.condition().are_peers_far()
-            && pause.or_else(|| rooms.first()?.write_pause()).is_none();
+        let overlaps =
+            self.network.gate.condition().are_peers_far() && pause.or_else(|| rooms.first()?.write_pause()).is_none();
         // Budgets for eviction go by the applied state.
         let may_be_followed = overlaps && entry.eviction.is_none() && entry.commands.iter().all(is_plain);
         let is_finish = |it: &LogCommand| matches!(it.finished_part(), Some(PartId::Coordinated(_)));
@@ -745,61 +740,5 @@ fn send_replies(
                 drop(client.send(Err(lost)));
             }
         }
-    }
-}
-
-/// Why a command has no reply. After `Unconfirmed`, `LeaderChanged` or `Halted` it may still take effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProposalError {
-    /// The command was never appended: this replica does not lead, or is about to stop leading. It may be rerouted.
-    NotLeader,
-    /// The command was not queued: too many commands are in flight.
-    TooManyCommands,
-    /// The command was not queued: too many bytes are in flight.
-    TooManyBytes,
-    /// The command is a share of a direct commit or has several clients, and was not proposed: one of its slots is locked.
-    Locked,
-    /// The command is a share of a direct commit, and was not proposed: the shard is held, or needs to be without parts.
-    Paused,
-    /// The deadline passed while the command was queued.
-    ExpiredInQueue,
-    /// The deadline passed while the command's entry was in flight.
-    Unconfirmed,
-    /// The command's entry was discarded by this replica, but may have survived on another.
-    LeaderChanged,
-    /// The replica stopped while processing the command.
-    Halted,
-}
-
-pub(crate) fn classify_write_error(error: &ClientWriteError<OpenraftTypeConfig>) -> ProposalError {
-    match error {
-        ClientWriteError::ForwardToLeader(forward) => match forward.reason {
-            ForwardReason::NotLeader | ForwardReason::LeadershipTransfer | ForwardReason::LeaseExpired => {
-                ProposalError::NotLeader
-            }
-        },
-        ClientWriteError::LogEntryDiscarded(_) => ProposalError::LeaderChanged,
-        ClientWriteError::PreconditionFailed(_) => ProposalError::NotLeader,
-        ClientWriteError::ChangeMembershipError(error) => classify_membership_error(error),
-    }
-}
-
-/// Membership errors are all raised before an entry is appended.
-fn classify_membership_error<CLID, NID, E>(error: &ChangeMembershipError<CLID, NID, E>) -> ProposalError
-where
-    CLID: openraft::vote::RaftCommittedLeaderId,
-    NID: openraft::NodeId,
-    E: openraft::errors::ErrorSource,
-{
-    match error {
-        ChangeMembershipError::InProgress(_)
-        | ChangeMembershipError::EmptyMembership(_)
-        | ChangeMembershipError::LearnerNotFound(_)
-        | ChangeMembershipError::UnsupportedMembershipTransition(_)
-        | ChangeMembershipError::UncommittedLeaderLog(_)
-        | ChangeMembershipError::NodeMetadataChanged(_)
-        | ChangeMembershipError::UnprovenReadWriteIntersection(_)
-        | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
-        | ChangeMembershipError::UserDefined(_) => ProposalError::NotLeader,
     }
 }

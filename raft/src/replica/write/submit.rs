@@ -14,9 +14,10 @@ use steadfast_sys::mutant::Mutant;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
+use super::error::{ProposalError, classify_write_error};
 use super::hold::{Hold, HoldRequest};
 use super::pacer::ProposalPacer;
-use super::propose::{AppliedProposal, ProposalError, classify_write_error};
+use super::propose::AppliedProposal;
 use super::tags::TermTag;
 use crate::replica::Shard;
 use crate::replica::content::AppliedReplicaState;

@@ -20,7 +20,7 @@ use super::participant::{ParticipantReply, ParticipantStep, is_out_of_room};
 use super::queue::{AttemptOutcome, QueuedRequest, RetryPlan};
 use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::replica::Shard;
-use crate::replica::write::propose::ProposalError;
+use crate::replica::write::error::ProposalError;
 use crate::replica::write::submit::HeldEntry;
 use crate::replica::write::tags::precomputed_result;
 use crate::routing::RequestRouter;

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `seed=1` | all randomness of the nodes, their disks and their network |
 //! | `nodes=1 shards=1 replicas=3 spares=0 zones=0` | the shape; spares are machines that may join |
-//! | `latency_ms=1 sync_ms=1` | the longest that a message and a sync usually take |
+//! | `latency_ms=1 sync_ms=1` | the longest that a message and a sync usually take; only with `latency_ms=0` do nodes count as near |
 //! | `clocks_ms=0,0,0` | by how much each wall clock is off |
 //! | `failed_inits=0` | how often machines crash during the bootstrap |
 //! | | With the setting `cluster_size`, nobody bootstraps the cluster, and the spares join at once. |

@@ -97,7 +97,7 @@ impl Draw {
             (replicas != 3, format!("replicas={replicas}")),
             (self.changes_members(), "spares=2".to_owned()),
             (self.has("zones", 10), "zones=3".to_owned()),
-            (true, format!("latency_ms={} sync_ms={}", self.pick(&[1, 1, 3, 3, 30]), self.pick(&[1, 4, 20]))),
+            (true, format!("latency_ms={} sync_ms={}", self.pick(&[0, 1, 3, 3, 30]), self.pick(&[1, 4, 20]))),
             (self.has_wrong_clocks() || self.has("clocks", 40), format!("clocks_ms={}", clocks.join(","))),
             (
                 self.has("failed inits", if self.forms_by_itself() { 50 } else { 5 }),

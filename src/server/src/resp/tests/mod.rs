@@ -40,6 +40,7 @@ mod monitor;
 mod nodes;
 mod order;
 mod pause;
+mod pipelined_transactions;
 mod pipelines;
 mod pops;
 mod recent;
@@ -53,6 +54,7 @@ mod tracking;
 mod transactions;
 mod turns;
 mod values;
+mod zones;
 
 /// The buffer size of a client's connection.
 const PIPE_BYTES: usize = 64 << 10;
