@@ -1,8 +1,8 @@
 //! The commits and round trips that each kind of request waits for while nodes are far apart (decision 56).
 
 use futures_util::future::join_all;
-use steadfast_codec::types::ShardId;
-use tokio::time::sleep;
+use steadfast_codec::types::{Database, ShardId};
+use tokio::time::{sleep, timeout};
 
 use super::nodes::{PATIENCE, RedisTestNodes, with_nodes};
 use super::*;
@@ -151,6 +151,19 @@ fn the_reply_to_a_commit_across_shards_is_followed_by_no_older_read() {
             assert_eq!(nodes.ask(writer, &format!("MSETNX a{round} 1 b{round} 1 c{round} 1 d{round} 1")).await, ":1");
             let reads = ["a", "b", "c", "d"].map(|key| format!("GET {key}{round}"));
             assert_eq!(join_all(reads.iter().map(|read| nodes.ask(reader, read))).await, ["$1 1"; 4]);
+        }
+    });
+}
+
+#[test]
+fn a_watch_has_no_event_of_a_commit_across_shards_that_was_acknowledged_before_it() {
+    with_zones(3, async |nodes| {
+        for port in &nodes.ports {
+            nodes.time(LEADER, 0, "MULTI\r\nINCR a\r\nINCR b\r\nINCR c\r\nEXEC").await;
+            let opening = port.node.events().watch(Database::ZERO, "".into(), None, Instant::now() + PATIENCE);
+            let mut watch = opening.await.unwrap();
+            let item = timeout(300 * MS, watch.next_item()).await;
+            assert!(matches!(item, Err(_) | Ok(Ok(None))), "{item:?}");
         }
     });
 }
