@@ -189,6 +189,8 @@ features! {
         Handovers,
         /// The user `default` has passwords, and a password can be given by Redis's hash of it.
         RedisLogins,
+        /// Watches and tracking expect that a commit across shards is acknowledged before its parts are applied.
+        RepliesAtDecision,
     ],
 }
 

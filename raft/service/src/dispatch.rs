@@ -147,7 +147,7 @@ impl NodeInner {
                 SUBSCRIBER_COUNTS.serve(body, move |it| ready(Ok(self.channels.apply_update(from, it))))
             }
             Kind::Waiters => WAITERS.serve(body, move |it| ready(Ok(self.waiters.apply_update(from, it)))),
-            Kind::KeyCounts => KEY_COUNTS.serve(body, move |()| ready(self.count_keys(group))),
+            Kind::KeyCounts => KEY_COUNTS.serve(body, async move |()| self.count_keys(group).await),
             Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |it| self.set_notify_flags(it).await),
             Kind::ShardEvents => {
                 SHARD_EVENTS.serve(body, async move |it| self.feed.handle_shard_events(group, it).await)
@@ -187,8 +187,8 @@ impl NodeInner {
         Ok(())
     }
 
-    fn count_keys(&self, group: GroupId) -> Result<Repeated<KeyCounts>, PeerRequestRefusal> {
-        self.replica_or_refuse(group).map(|shard| Repeated(count_keys(&shard)))
+    async fn count_keys(&self, group: GroupId) -> Result<Repeated<KeyCounts>, PeerRequestRefusal> {
+        Ok(Repeated(count_keys(&self.replica_or_refuse(group)?).await))
     }
 
     fn kill_slow_scripts(&self) -> bool {

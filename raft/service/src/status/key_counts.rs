@@ -95,7 +95,7 @@ impl<'a> StatusHandle<'a> {
         let (local, group) = (self.inner.replicas.get(record.id()), record.group);
         let nodes: Vec<_> = record.replicas.iter().map(|replica| replica.node()).collect();
         if let Some(replica) = local.filter(|_| nodes.contains(&self.node.id())) {
-            return Some(count_keys(&replica));
+            return Some(count_keys(&replica).await);
         }
         for peer in nodes.into_iter().filter_map(|node| self.inner.ctx.transport().peer(node)) {
             if let Ok(counts) = peer.call(KEY_COUNTS, group, &()).await {
@@ -106,7 +106,8 @@ impl<'a> StatusHandle<'a> {
     }
 }
 
-pub(crate) fn count_keys(replica: &Shard) -> Vec<KeyCounts> {
+pub(crate) async fn count_keys(replica: &Shard) -> Vec<KeyCounts> {
+    replica.wait_briefly_for_finish().await;
     let applied = replica.read_applied_state();
     let totals = Database::all().map(|db| applied.state.keyspace().db_totals(db));
     totals.map(|it| KeyCounts { keys: it.keys as u64, expiring_keys: it.expiring_keys as u64 }).collect()

@@ -8,6 +8,7 @@
 //!                                        +-- does not fit, even with eviction: refused
 //! ```
 
+use futures_util::future::join_all;
 use steadfast_codec::{Feature, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::FenceHolder;
@@ -61,18 +62,45 @@ impl LocalReplicas {
             let (used_bytes, state) = (self.state_bytes(), shard.read_applied_state().state.clone());
             let growth_max = self.capacity.trial_growth_max();
             let growth = state.measure_growth_by_dry_run(command, growth_max);
-            if !self.must_wait_for_process(growth, growth_max)
-                && let Some(reservation) = self.reserve_measured(shard, command, growth, used_bytes)?
-            {
-                return Ok(Some(reservation));
+            if !self.must_wait_for_process(growth, growth_max) {
+                match self.reserve_measured(shard, command, growth, used_bytes) {
+                    Ok(None) => {}
+                    Err(RequestRefusal::MemoryFull { .. }) if !self.shards_with_parts().is_empty() => {}
+                    decided => return decided,
+                }
             }
         }
         if 1 < command.client_count() {
             // Each is then sent alone, and only those that need much memory wait.
             return Err(RequestRefusal::Overloaded { bound: InflightLimitKind::ProposalBytes });
         }
-        let reserved = Box::pin(timeout_at(deadline, self.reserve_in_turn(shard, command))).await;
+        let reserved = Box::pin(timeout_at(deadline, self.reserve_after_commits(shard, command))).await;
         reserved.unwrap_or_else(|_elapsed| Err(self.waited_in_vain())).map(Some)
+    }
+
+    /// Refuses a command only once the commits across shards that may have been acknowledged have made their room.
+    async fn reserve_after_commits(
+        &self,
+        shard: &Shard,
+        command: &LogCommand,
+    ) -> Result<GrowthReservation, RequestRefusal> {
+        let unfinished = self.shards_with_parts();
+        match self.reserve_in_turn(shard, command).await {
+            Err(RequestRefusal::MemoryFull { .. }) if !unfinished.is_empty() => {
+                join_all(unfinished.iter().map(Shard::wait_briefly_for_finish)).await;
+                self.reserve_in_turn(shard, command).await
+            }
+            decided => decided,
+        }
+    }
+
+    fn shards_with_parts(&self) -> Vec<Shard> {
+        self.shards.load().values().filter(|shard| shard.read_applied_state().state.has_locks()).cloned().collect()
+    }
+
+    /// Whether less than an eighth of the memory for data is free.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.capacity.bytes_max().is_some_and(|max| max - max / 8 < self.state_bytes())
     }
 
     /// Returns the refusal of a write whose deadline has passed while it waited for memory.

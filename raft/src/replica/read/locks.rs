@@ -13,6 +13,9 @@ use crate::replica::write::hold::Hold;
 
 /// The longest pause of writes for a read that needs the shard without locks. It only has to copy the state.
 const HOLD_TIME_MAX: Duration = Duration::from_millis(20);
+/// A commit across shards is acknowledged before it is finished. What only should see it waits so long, since a commit
+/// that is stuck must not stop it.
+pub const SETTLING_TIME_MAX: Duration = Duration::from_millis(250);
 
 impl Shard {
     /// Repeats `look`, which has just met a locked slot, until it meets none.
@@ -82,6 +85,11 @@ impl Shard {
     /// Waits until all parts that are prepared now are finished.
     pub(crate) async fn wait_for_finish(&self, deadline: Instant) -> Result<(), ShardReadError> {
         self.wait_until_prepared_at_most(0, &self.prepared_parts(), deadline).await
+    }
+
+    /// Does the same within [`SETTLING_TIME_MAX`], for callers that can do without. Returns whether they are finished.
+    pub async fn wait_briefly_for_finish(&self) -> bool {
+        self.wait_for_finish(Instant::now() + SETTLING_TIME_MAX).await.is_ok()
     }
 
     pub(super) async fn wait_for_any_finish(&self, parts: &[PartId], deadline: Instant) -> Result<(), ShardReadError> {

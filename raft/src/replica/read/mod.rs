@@ -4,7 +4,7 @@ pub mod coalesce;
 pub mod confirm;
 pub mod lease;
 pub mod linearizable;
-mod locks;
+pub mod locks;
 pub mod paged;
 pub mod read_index;
 pub mod scan;

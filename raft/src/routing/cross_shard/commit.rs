@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join, join_all};
 use steadfast_codec::types::{ShardId, Slot};
-use steadfast_codec::{Encode, limits};
+use steadfast_codec::{Encode, Feature, limits};
 use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, CrossShardKeyspace, Interruption, ShardPart};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
@@ -36,8 +36,9 @@ const HOLD_TIME_MAX: Duration = limits::SCRIPT_TIMEOUT_MAX.saturating_mul(2);
 /// How often the coordinator tries again to log the abort of a commit across shards.
 const ABORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A commit that frees more than this in a shard is answered only once it is finished, so its client finds the room.
-const UNAWAITED_FREED_BYTES_MAX: i64 = 64 << 10;
+/// A commit that adds or frees more than this in a shard is answered only once it is finished, since later writes are
+/// admitted by the memory that is in use.
+const UNAWAITED_GROWTH_BYTES_MAX: u64 = 64 << 10;
 
 /// Runs and commits the requests across shards, one batch at a time, while this node leads shard 0.
 struct Coordinator<'a> {
@@ -79,8 +80,8 @@ pub fn run_coordinator(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
             };
             let finished = finish_parts(&router, id, &participants, true);
             let is_led_here = |shard: &ShardId| router.replicas.get(*shard).is_some_and(|it| it.is_leader());
-            if router.ctx.are_peers_far() && participants.iter().all(is_led_here) {
-                // Only leaders here can hold their shards while the finish is in flight.
+            // Only leaders here can hold their shards while the finish is in flight. Admission would not see its effect.
+            if router.ctx.are_peers_far() && participants.iter().all(is_led_here) && !router.replicas.is_nearly_full() {
                 join(finished, coordinator.run_next_batch()).await;
             } else {
                 finished.await;
@@ -195,7 +196,8 @@ impl Coordinator<'_> {
         let mut parts = shards.into_parts(id);
         parts.retain(|(_, part)| !part.writes.is_empty() || !Mutant::ReadsNotPrepared.is_enabled());
         let participants: Vec<_> = parts.iter().map(|(shard, _)| *shard).collect();
-        let frees_much = parts.iter().any(|(_, part)| part.growth_bytes < -UNAWAITED_FREED_BYTES_MAX);
+        let may_reply_first = executor.options.release.has(Feature::RepliesAtDecision)
+            && parts.iter().all(|(_, part)| part.growth_bytes.unsigned_abs() <= UNAWAITED_GROWTH_BYTES_MAX);
         let growths = growth_of_nodes(self.router.ctx.routing_table().cluster_map().shards(), &parts);
         let votes = parts.into_iter().zip(growths).map(|((shard, part), growth_bytes)| {
             let grant = executor.held.remove(&shard).expect("a shard is held before it is used");
@@ -211,10 +213,10 @@ impl Coordinator<'_> {
                 let stats = &self.router.coordinator.stats;
                 stats.commits.inc();
                 stats.prepared_parts.inc_by(participants.len() as u64);
-                if frees_much {
-                    finish_parts(self.router, id, &participants, true).await;
-                } else {
+                if may_reply_first {
                     self.unfinished = Some((id, participants));
+                } else {
+                    finish_parts(self.router, id, &participants, true).await;
                 }
             }
             Err(CommitFailure::InDoubt) => {}

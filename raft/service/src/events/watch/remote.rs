@@ -9,7 +9,6 @@
 //! A node of an earlier release refuses the frame, and the next replica is asked.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,6 +20,7 @@ use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
+use steadfast_raft::replica::read::locks::SETTLING_TIME_MAX;
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -29,9 +29,6 @@ use super::ChangeFeed;
 
 pub(crate) const SHARD_EVENTS: PeerCall<HistoryRequest, WatchEventPage> =
     PeerCall::new(PeerRequestKind::ShardEvents).timeout(limits::HISTORY_RESPONSE_TIMEOUT);
-
-/// How long a new watch waits for earlier commits across shards, rather than begin with their events.
-const SETTLING_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// A copy of the recent events of a shard that has no usable replica at this node.
 #[derive(Debug)]
@@ -67,7 +64,6 @@ layout!(enum HistoryRequest, "request for events" { 0 => Head, 1 => Read { from,
 /// Answers a request for the cursor at the end of a shard's log.
 async fn replica_head(replica: &Shard, request: &HistoryRequest) -> Option<WatchEventCursor> {
     if *request != HistoryRequest::SettledHead {
-        // A commit across shards is acknowledged before it is finished. One that is stuck must keep no watch from opening.
         match replica.settled_cursor(Instant::now() + SETTLING_TIME_MAX).await {
             None => replica.confirmed_cursor().await,
             settled => settled,

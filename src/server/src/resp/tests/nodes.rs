@@ -31,12 +31,21 @@ pub(super) fn open_port(node: &Node, is_for_cluster_clients: bool) -> RedisPortS
 }
 
 pub(super) fn with_nodes(count: usize, shards: u32, test: impl AsyncFnOnce(RedisTestNodes)) {
+    with_configured_nodes(count, shards, &NodeTuning::default(), test);
+}
+
+pub(super) fn with_configured_nodes(
+    count: usize,
+    shards: u32,
+    settings: &NodeTuning,
+    test: impl AsyncFnOnce(RedisTestNodes),
+) {
     steadfast_sim::simulate(7, async {
         let (network, mut ports, mut cluster_ports) = (SimNetwork::new(7), Vec::new(), Vec::new());
         let disks: Vec<_> = (0..count).map(|_| SimDisk::new(7)).collect();
         for (at, disk) in disks.iter().enumerate() {
             let machine = SimMachine::new(&format!("m{at}"), disk.clone());
-            let node = start_node_with(ClusterToken::default(), &network, machine, NodeTuning::default()).await;
+            let node = start_node_with(ClusterToken::default(), &network, machine, settings.clone()).await;
             let ([mut port, mut cluster_port], watch) =
                 ([false, true].map(|it| open_port(&node, it)), MajorityWatch::start(&node));
             [&mut port, &mut cluster_port].into_iter().for_each(|it| it.watch_majority(&watch));

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use steadfast_codec::types::{Database, ShardId};
 use tokio::time::{sleep, timeout};
 
-use super::nodes::{PATIENCE, RedisTestNodes, with_nodes};
+use super::nodes::{PATIENCE, RedisTestNodes, with_configured_nodes};
 use super::*;
 
 const MS: Duration = Duration::from_millis(1);
@@ -18,7 +18,11 @@ const FOLLOWER: usize = 1;
 const INCR_SCRIPT: &str = "EVAL \"return redis.call('INCR', KEYS[1])\" 1 n";
 
 fn with_zones(shards: u32, test: impl AsyncFnOnce(RedisTestNodes)) {
-    with_nodes(3, shards, async |nodes| {
+    with_zones_and_settings(shards, &NodeTuning::default(), test);
+}
+
+fn with_zones_and_settings(shards: u32, settings: &NodeTuning, test: impl AsyncFnOnce(RedisTestNodes)) {
+    with_configured_nodes(3, shards, settings, async |nodes| {
         let leader = &nodes.ports[LEADER].node;
         for shard in (0..=shards).map(ShardId) {
             leader.admin().transfer_leader(shard, leader.id(), Instant::now() + PATIENCE).await.unwrap();
@@ -165,6 +169,34 @@ fn a_watch_has_no_event_of_a_commit_across_shards_that_was_acknowledged_before_i
             let item = timeout(300 * MS, watch.next_item()).await;
             assert!(matches!(item, Err(_) | Ok(Ok(None))), "{item:?}");
         }
+    });
+}
+
+#[test]
+fn info_counts_the_keys_of_an_acknowledged_commit_across_shards() {
+    with_zones(3, async |nodes| {
+        for at in [LEADER, FOLLOWER] {
+            nodes.ask(at, "MULTI\r\nINCR a\r\nINCR b\r\nINCR c\r\nEXEC").await;
+            assert!(nodes.ask(LEADER, "INFO keyspace").await.contains(" db0:keys=3,"));
+            assert!(nodes.ask(LEADER, "FLUSHALL\r\nINFO keyspace").await.ends_with("# Keyspace"));
+        }
+    });
+}
+
+#[test]
+fn a_write_is_admitted_by_what_an_acknowledged_commit_across_shards_has_added_or_freed() {
+    let settings = NodeTuning { memory_bytes_max: Some(2 << 20), ..NodeTuning::default() };
+    with_zones_and_settings(3, &settings, async |nodes| {
+        let fill = |keys: [&str; 3]| keys.map(|key| format!("SETRANGE {key} 450000 x\r\n")).concat();
+        nodes.time(LEADER, 0, &format!("MULTI\r\n{}EXEC", fill(["a", "b", "c"]))).await;
+        let refused = nodes.ask(LEADER, &format!("MULTI\r\n{}EXEC", fill(["{a}1", "{a}2", "{a}3"]))).await;
+        assert!(refused.contains("OOM"), "{refused}");
+
+        let mut keys = 0..;
+        let mut add = async || nodes.ask(LEADER, &format!("SETRANGE k{} 20000 x", keys.next().unwrap())).await;
+        while add().await == ":20001" {}
+        assert_eq!(nodes.ask(LEADER, "DEL k0 k1 k2").await, ":3");
+        assert_eq!(add().await, ":20001");
     });
 }
 
