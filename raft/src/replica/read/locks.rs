@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
 use steadfast_state::machine::locks::PartId;
 use steadfast_state::machine::{ShardStateMachine, SlotUnavailable};
@@ -88,8 +89,8 @@ impl Shard {
     }
 
     /// Does the same within [`SETTLING_TIME_MAX`], for callers that can do without. Returns whether they are finished.
-    pub async fn wait_briefly_for_finish(&self) -> bool {
-        self.wait_for_finish(Instant::now() + SETTLING_TIME_MAX).await.is_ok()
+    pub fn wait_briefly_for_finish(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.wait_for_finish(Instant::now() + SETTLING_TIME_MAX).await.is_ok() })
     }
 
     pub(super) async fn wait_for_any_finish(&self, parts: &[PartId], deadline: Instant) -> Result<(), ShardReadError> {
