@@ -88,8 +88,12 @@ impl WalReservation {
     /// Returns how long a leader that holds this reservation must pause before its next entry, if the log is nearly
     /// full.
     pub fn write_pause(&self) -> Option<Duration> {
-        let is_low = self.gauges.is_low_on_space.load(Ordering::Relaxed);
-        is_low.then(|| self.gauges.paused_until.lock().checked_duration_since(Instant::now()))?
+        self.is_log_nearly_full().then(|| self.gauges.paused_until.lock().checked_duration_since(Instant::now()))?
+    }
+
+    /// Whether the next entry will be followed by a [pause](Self::write_pause).
+    pub fn is_log_nearly_full(&self) -> bool {
+        self.gauges.is_low_on_space.load(Ordering::Relaxed)
     }
 }
 

@@ -565,8 +565,9 @@ impl ProposeLoop {
             replies.push(oneshot::channel().0);
         }
         let pause = self.replica.write_pause(&entry);
-        let overlaps =
-            self.network.gate.condition().are_peers_far() && pause.or_else(|| rooms.first()?.write_pause()).is_none();
+        let overlaps = self.network.gate.condition().are_peers_far()
+            && pause.is_none()
+            && !rooms.first().is_some_and(WalReservation::is_log_nearly_full);
         // Budgets for eviction go by the applied state.
         let may_be_followed = overlaps && entry.eviction.is_none() && entry.commands.iter().all(is_plain);
         let is_finish = |it: &LogCommand| matches!(it.finished_part(), Some(PartId::Coordinated(_)));
