@@ -310,7 +310,10 @@ const PROVOCATIONS: &[Provocation] = &[
     ),
     ("shard-skewed", Warn, "s2 has 10001 keys, the others 5000 keys", |it| it.status.shards[2].keys = 10_001),
     ("shard-skewed", Warn, "s3 has 1.0GiB, the others 256MiB", |it| it.status.shards[3].bytes = GIB),
-    ("shards-unneeded", Note, "3 shards have 768MiB", |it| it.status.auto_shards = false),
+    ("shards-unneeded", Note, "3 shards have 768MiB", |it| {
+        // Only a node knows the hosts, and doctor must do without.
+        (it.status.auto_shards, it.hosts) = (false, BTreeSet::new());
+    }),
 ];
 
 fn provoked(provoke: fn(&mut HealthFacts)) -> HealthFacts {

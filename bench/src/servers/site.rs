@@ -61,8 +61,7 @@ impl<'a> BenchScratchSpace<'a> {
         let mut probe = self_subcommand("probe-syncs");
         probe.arg(self.scratch.path());
         let failed = |why: &str| {
-            let what =
-                format!("strace cannot delay syncs, so nothing was measured: {}", sanitize_for_terminal(why.trim()));
+            let what = format!("strace cannot delay syncs: {}", sanitize_for_terminal(why.trim()));
             BenchError::usage(what, "install strace and allow ptrace, or leave out --sync-time")
         };
         let ended = self.delays.with_slow_syncs(probe).output().map_err(|error| failed(&error.to_string()))?;

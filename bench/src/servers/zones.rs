@@ -22,20 +22,20 @@ pub(super) const PROBE_TIME: Nanos = clock::SECOND;
 /// What is added to the round trips between servers, and to their syncs.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct ZoneDelays {
-    /// Delay added to each round trip between servers, such as 2ms or 0.7ms
-    #[arg(long, value_name = "MS", value_parser = parse_delay)]
+    /// Delay added to each round trip between servers, such as 2ms or 0.7ms; at most 50ms
+    #[arg(long, value_name = "DELAY", value_parser = parse_delay)]
     pub(crate) round_trip: Option<Duration>,
 
     /// Delay added to each sync of a server, such as 2ms; needs strace
-    #[arg(long, value_name = "MS", value_parser = parse_delay)]
+    #[arg(long, value_name = "DELAY", value_parser = parse_delay)]
     pub(crate) sync_time: Option<Duration>,
 }
 
 fn parse_delay(text: &str) -> Result<Duration, String> {
     let ms =
         text.strip_suffix("ms").and_then(|ms| ms.parse::<f64>().ok()).filter(|ms| 0.0 < *ms && *ms <= DELAY_MS_MAX);
-    let ms =
-        ms.ok_or_else(|| format!("give more than 0 and at most {DELAY_MS_MAX} milliseconds, as in 2ms or 0.7ms"))?;
+    let ms = ms
+        .ok_or_else(|| format!("give a number above 0 and up to {DELAY_MS_MAX}, followed by ms, as in 2ms or 0.7ms"))?;
     Ok(Duration::from_secs_f64(ms / 1e3))
 }
 

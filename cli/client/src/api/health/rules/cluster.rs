@@ -452,8 +452,11 @@ pub(super) const SKEW: Check = Check {
                 let shards = data_shards(facts);
                 let (keys, bytes) =
                     (shards.clone().map(|it| it.keys).sum::<u64>(), shards.clone().map(|it| it.bytes).sum());
+                let share_nodes = shards.clone().zip(shards.clone().skip(1)).all(|(one, next)| {
+                    one.voters.len() == next.voters.len() && one.voters.iter().all(|id| next.voters.contains(id))
+                });
                 let (count, is_small) = (shards.count(), keys <= MERGED_KEYS_MAX && bytes <= MERGED_BYTES_MAX);
-                let are_unneeded = !facts.status.auto_shards && 1 < count && facts.hosts.len() == 1 && is_small;
+                let are_unneeded = !facts.status.auto_shards && 1 < count && share_nodes && is_small;
                 are_unneeded
                     .then(|| Evidence::new(format!("{count} shards have {}", format_size(bytes))))
                     .into_iter()
