@@ -25,6 +25,7 @@ import disks as disks  # noqa: E402
 import launcher as launcher  # noqa: E402
 import references as references  # noqa: E402
 import resp as resp  # noqa: E402
+import testbed as testbed  # noqa: E402
 
 BINARY = Path(sys.argv[1] if len(sys.argv) > 1 else "target/release/steadfast").resolve()
 BASE_PORT = int(os.environ.get("BASE_PORT", 11300))
@@ -126,6 +127,11 @@ def redis_benchmark(port: int, command: Sequence[str], *, clients: int, requests
     output = subprocess.check_output(redis_benchmark_command(port, clients, keys, "-n", str(requests), *command), text=True)
     [figures] = csv.DictReader(output.splitlines()[-2:])
     return {name: float(value) for name, value in figures.items() if name != "test"}
+
+
+def pipelined_set_rate(port: int, requests: int, keys: int) -> float:
+    """Of 50 clients that write values of 100 bytes in pipelines of 16."""
+    return redis_benchmark(port, ["-t", "set", "-d", "100", "-P", "16"], clients=50, requests=requests, keys=keys)["rps"]
 
 
 def wrk(url: str, script: Path, connections: int, time_s: int, *words: str) -> str:

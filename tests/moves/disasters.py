@@ -12,8 +12,7 @@ from pathlib import Path
 from contents import await_equal, contents
 from launcher import HOST, Cluster, await_condition
 from resp import Client, ask, reply_of
-from streams import await_mark, marks
-from testbed import Testbed, Tool, redis_port
+from testbed import Testbed, Tool, await_mark, marks, redis_port
 
 
 def fill(cluster: Cluster, prefix: str, count: int, value_bytes: int = 1_000) -> None:

@@ -13,10 +13,8 @@ from typing import Any
 from contents import await_equal, contents
 from disasters import fill, start_standby
 from launcher import HOST, Cluster, await_condition
-from operators import findings, peers
 from resp import LOGINS, Login, ask, reply_of, trusting
-from streams import await_mark
-from testbed import Testbed, redis_port
+from testbed import Testbed, await_mark, findings, peers, redis_port
 from writers import Writer, transfer
 
 BACKUP_INTERVAL_S = 12

@@ -1,33 +1,15 @@
 """Change streams: restores of past instants, standbys, and object storage."""
 
-import datetime
 import itertools
 import os
 import subprocess
 import time
-from pathlib import Path
 
-from testbed import Testbed, Tool, kill_a_leader, redis_port, split_a_shard
+from testbed import Testbed, await_mark, kill_a_leader, marks, redis_port, split_a_shard
 from contents import await_equal, contents
 from launcher import HOST, Cluster, await_condition
 from resp import Client, reply_of
 from writers import ACCOUNTS, BALANCE, Writer, random_commands, transfer
-
-
-def marks(archive: Path) -> list[datetime.datetime]:
-    return sorted(datetime.datetime.fromisoformat(it.name.partition("-")[0]) for it in archive.glob("2*"))
-
-
-def await_mark(archive: Path, stream: Tool) -> str:
-    """Returns the instant of a mark that has all writes so far."""
-    now = datetime.datetime.now(datetime.UTC)
-
-    def has_come() -> bool:
-        stream.expect_running()
-        return any(now < it for it in marks(archive))
-
-    await_condition("a mark", has_come)
-    return marks(archive)[-1].isoformat()
 
 
 def balances(cluster: Cluster) -> list[int]:

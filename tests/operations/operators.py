@@ -11,13 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 from launcher import Cluster, await_condition
 from resp import Client, Refusal, ask
-from testbed import Testbed, redis_port
+from testbed import Testbed, findings, peers, redis_port
 
 VALUE = "x" * 1_000
-
-
-def peers(ours: Cluster, nodes: Sequence[int]) -> str:
-    return ",".join(ours.address(node, "peer") for node in nodes)
 
 
 def members(ours: Cluster) -> list[int]:
@@ -95,11 +91,6 @@ def grow_and_shrink(bed: Testbed) -> None:
             ours.await_healthy()
     expect_keys(ours, 2_500)
     print(ours.cli("cluster", "history"))
-
-
-def findings(ours: Cluster) -> dict[str, str]:
-    found = json.loads(ours.try_cli("-o", "json", "doctor", "--production").stdout)["findings"]
-    return {it["code"]: it["fix"] for it in found}
 
 
 def follow_advice(bed: Testbed, ours: Cluster, code: str, *new_nodes: int) -> None:

@@ -1,19 +1,24 @@
-"""The processes, ports and folder of one scenario."""
+"""The processes, ports and folder of one scenario, and the command line that runs scenarios."""
 
 import argparse
 import contextlib
+import datetime
 import itertools
+import json
 import os
 import random
 import shutil
 import socket
 import subprocess
+import tempfile
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Self
 
 import references
-from launcher import HOST, Cluster, Server, await_condition, await_port
+from launcher import HOST, Cluster, Server, await_condition, await_port, exit_on_sigterm
 from resp import LOGINS, Login
 
 PASSWORD = "of-the-application"
@@ -28,6 +33,12 @@ class Tool:
     def __init__(self, command: list[str], environment: dict[str, str], log: Path):
         self.command, self.environment, self.log = command, environment, log
         self.start()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
 
     def start(self) -> None:
         with open(self.log, "a") as log:
@@ -62,7 +73,8 @@ class Testbed(contextlib.ExitStack):
         self.reference: str = options.reference
         self.rounds: int = options.rounds
         self.folder, self.rng = folder, random.Random(options.seed)
-        self.ports, self.logs = itertools.count(options.base_port, 40), itertools.count(1)
+        self.ports: Iterator[int] = itertools.count(options.base_port, 40)
+        self.logs = itertools.count(1)
         # The login to any other store or cluster must not be inherited.
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(folder), "TMPDIR": str(folder)}
         self.all_ports = range(options.base_port, options.base_port + PORTS)
@@ -110,7 +122,7 @@ class Testbed(contextlib.ExitStack):
 
     def program(self, name: str) -> str:
         found = shutil.which(name)
-        assert found, f"{name} is not on the path; `.ci/all moves` installs it"
+        assert found, f"{name} is not on the path; the step of .ci/all installs it"
         return found
 
     def redis(self, *settings: str, program: str | None = None) -> Server:
@@ -131,9 +143,7 @@ class Testbed(contextlib.ExitStack):
         return self.start_program(words[0], *cluster.command(*words))
 
     def start_program(self, name: str, *command: str) -> Tool:
-        tool = Tool(list(command), self.environment, self.folder / f"{name}-{next(self.logs)}.log")
-        self.callback(tool.kill)
-        return tool
+        return self.enter_context(Tool(list(command), self.environment, self.folder / f"{name}-{next(self.logs)}.log"))
 
     def expect(self, cluster: Cluster, words: list[str], code: int = 0, says: str = "") -> str:
         """Runs a command to its end, and returns all that it has printed."""
@@ -165,10 +175,11 @@ class Testbed(contextlib.ExitStack):
                         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                         threading.Thread(target=pump, args=(source, sink, *checks), daemon=True).start()
 
-        listener = self.enter_context(socket.create_server((HOST, next(self.ports))))
+        port = next(self.ports)
+        listener = self.enter_context(socket.create_server((HOST, port)))
         self.callback(listener.shutdown, socket.SHUT_RDWR)
         threading.Thread(target=accept, daemon=True).start()
-        return listener.getsockname()[1]
+        return port
 
 
 def is_handshake(sent: bytes) -> bool:
@@ -193,3 +204,51 @@ def kill_a_leader(cluster: Cluster, rng: random.Random) -> None:
 def split_a_shard(cluster: Cluster) -> None:
     oldest = cluster.data_shards()[0]
     cluster.cli("shard", "split", str(oldest["id"]), "--yes", "--wait")
+
+
+def peers(ours: Cluster, nodes: Sequence[int]) -> str:
+    return ",".join(ours.address(node, "peer") for node in nodes)
+
+
+def findings(ours: Cluster) -> dict[str, str]:
+    found = json.loads(ours.try_cli("-o", "json", "doctor", "--production").stdout)["findings"]
+    return {it["code"]: it["fix"] for it in found}
+
+
+def marks(archive: Path) -> list[datetime.datetime]:
+    return sorted(datetime.datetime.fromisoformat(it.name.partition("-")[0]) for it in archive.glob("2*"))
+
+
+def await_mark(archive: Path, stream: Tool) -> str:
+    """Returns the instant of a mark that has all writes so far."""
+    now = datetime.datetime.now(datetime.UTC)
+
+    def has_come() -> bool:
+        stream.expect_running()
+        return any(now < it for it in marks(archive))
+
+    await_condition("a mark", has_come)
+    return marks(archive)[-1].isoformat()
+
+
+def run_scenarios(description: str | None, scenarios: Mapping[str, Callable[[Testbed], None]], base_port: int) -> None:
+    """Runs those that the command line names, or else all, each on a testbed of its own."""
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("scenarios", nargs="*")
+    parser.add_argument("--reference", default="redis-server", help="the program of Redis or Valkey")
+    parser.add_argument("--rounds", type=int, default=1, help="how often each fault or series of changes is repeated")
+    parser.add_argument("--seed", type=int, default=random.randrange(2**32))
+    parser.add_argument("--plain", action="store_true", help="leave out TLS and logins")
+    parser.add_argument("--base-port", type=int, default=base_port)
+    options = parser.parse_args()
+    if unknown := set(options.scenarios) - set(scenarios):
+        parser.error(f"{', '.join(unknown)}: choose among {', '.join(scenarios)}")
+    exit_on_sigterm()
+    for name in options.scenarios or scenarios:
+        folder, began = Path(tempfile.mkdtemp(prefix=f"steadfast-{name}-")), time.monotonic()
+        print(f"== {name}, with seed {options.seed}, in {folder}", flush=True)
+        with Testbed(options, folder) as bed:
+            scenarios[name](bed)
+        print(f"passed in {time.monotonic() - began:.0f} s", flush=True)
+        shutil.rmtree(folder)
