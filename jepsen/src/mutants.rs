@@ -273,7 +273,7 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
     (
         "sender-is-majority",
         "it needs five replicas, and the scenarios have three",
-        "a_forwarded_read_needs_a_round_unless_sender_and_leader_are_a_majority",
+        "a_forwarded_read_needs_a_quorum_check_unless_sender_and_leader_are_a_majority",
     ),
     (
         "direct-part-gives-up",

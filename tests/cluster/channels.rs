@@ -25,6 +25,7 @@ fn subscribe(port: u16, publisher: &mut RedisTextClient, count: usize) -> RedisT
 fn publish_numbers(publisher: &mut RedisTextClient, numbers: std::ops::Range<usize>, subscribers: usize) {
     let commands = numbers.clone().map(|n| format!("PUBLISH news {n}\r\n"));
     publisher.send(&commands.collect::<String>());
+    // See exceptions.toml: uncounted-subscribers.
     numbers.for_each(|_| assert!((1..=subscribers).contains(&publisher.read_reply().parse().expect("a count"))));
 }
 

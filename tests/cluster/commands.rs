@@ -28,6 +28,7 @@ fn run_cli(cluster: &ProcessCluster, words: &[&str], input: &[u8]) -> Output {
     child.wait_with_output().expect("it ends")
 }
 
+// See exceptions.toml: repeated-commands.
 /// Runs a command until it has succeeded: a busy machine has no leader now and then.
 #[track_caller]
 fn run_cli_until_ok(cluster: &ProcessCluster, words: &[&str], input: &[u8]) -> Output {
@@ -81,6 +82,7 @@ fn frozen_node_delays_a_cli_command_only_briefly() {
         let code = if words == "cluster status" { 10 } else { 0 };
         let words: Vec<_> = words.split(' ').collect();
         // A busy machine may need more than one attempt; a command that waits for the first node never succeeds.
+        // See exceptions.toml: repeated-prompt-commands.
         eventually("the command succeeds at once", || {
             let begun = Instant::now();
             let output = run_cli(&cluster, &words, input);

@@ -12,6 +12,7 @@ use crate::{PATIENCE, eventually};
 
 /// Small segments, so that the log rotates and snapshots within seconds.
 pub(crate) const SMALL: &str = "segment_bytes = \"16MiB\"\nsegments_max = 3\n";
+// See exceptions.toml: long-election-timers.
 /// The same for tests that count on their leader: a machine that stalls causes no election.
 pub(crate) const STEADY: &str =
     "segment_bytes = \"16MiB\"\nsegments_max = 3\nelection_ms_min = 2000\nelection_ms_max = 2500\n";

@@ -255,6 +255,7 @@ fn killed_leaders_lose_nothing_and_are_soon_replaced() {
         gaps.len()
     );
     // With few samples, the maximum says more about the machine than about the cluster.
+    // See exceptions.toml: median-failover.
     assert!(at(if gaps.len() < 100 { 50 } else { 99 }) < GAP_MAX, "{gaps:?}");
 }
 

@@ -139,7 +139,7 @@ fn write_new_cluster(
         ephemeral.extend(state.sessions().ephemeral_keys());
         state.end_sessions_and_commits(&ephemeral);
         state.skip_lost_revisions(now);
-        state.copy_restore_fence(&meta);
+        state.copy_restore_cordon(&meta);
         reset_checkpoint(&mut state, map.followed(), has_all_shards);
         let record = map.shards().get(&shard).ok_or_else(|| {
             io::Error::other(format!(

@@ -162,15 +162,15 @@ pub fn is_whole_copy(stored: &[u8]) -> bool {
 
 /// Whether the state of a shard shows that a restore or a replicator has filled its cluster only in part.
 pub fn shows_partial_copy(state: &ShardStateMachine) -> bool {
-    let has_checkpoint = state.restore_fence().is_following() && state.owns_slot(Slot::for_key(routing_key()));
+    let has_checkpoint = state.restore_cordon().is_following() && state.owns_slot(Slot::for_key(routing_key()));
     let is_whole = || state.keyspace().checkpoint(MAIN_CHECKPOINT).is_some_and(|it| is_whole_copy(it.bytes()));
-    state.restore_fence().is_restoring() || has_checkpoint && !is_whole()
+    state.restore_cordon().is_restoring() || has_checkpoint && !is_whole()
 }
 
 /// Makes the replicator of a recovered cluster copy anew: the shards end at different moments, so no position vouches for
 /// them. The copy counts as whole only if the cluster `has_all_shards`.
 pub fn reset_checkpoint(state: &mut ShardStateMachine, followed: Option<&FollowProgress>, has_all_shards: bool) {
-    if !state.restore_fence().is_following() || !state.owns_slot(Slot::for_key(routing_key())) {
+    if !state.restore_cordon().is_following() || !state.owns_slot(Slot::for_key(routing_key())) {
         return;
     }
     let stored = state.keyspace().checkpoint(MAIN_CHECKPOINT).map(|it| it.bytes().to_vec()).unwrap_or_default();

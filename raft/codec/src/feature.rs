@@ -109,7 +109,7 @@ features! {
         /// Shards split and merge.
         Resharding,
         /// A restore or a replicator keeps clients' writes out.
-        RestoreFences,
+        RestoreCordons,
         /// memcached's `flush_all` with a delay.
         ScheduledFlush,
         /// A script's reply names the keys that it has read, for tracking.

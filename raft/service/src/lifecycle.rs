@@ -293,7 +293,7 @@ impl NodeInner {
         if self.ctx.io.memory.is_some() {
             self.spawn(|inner| async move { inner.replicas.keep_within_memory_limit().await });
         }
-        self.spawn(|inner| async move { inner.router.run_quota_rounds().await });
+        self.spawn(|inner| async move { inner.router.run_quota_passes().await });
         self.spawn(|inner| async move { inner.replicas.run_heartbeat_ticker().await });
         self.spawn(|inner| commit::run_coordinator(Arc::clone(&inner.router)));
         self.spawn(|inner| recovery::run_recovery(Arc::clone(&inner.router)));

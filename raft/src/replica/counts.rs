@@ -1,4 +1,4 @@
-//! A shard's metrics, updated per entry or round, never per command.
+//! A shard's metrics, updated per entry or quorum check, never per command.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,11 +21,11 @@ pub struct ShardStats {
     pub entries: u64,
     /// Commands in the proposed entries.
     pub commands: u64,
-    /// Rounds of read confirmation.
-    pub rounds: u64,
-    /// Reads that waited for a round of confirmation.
+    /// Quorum checks for reads.
+    pub quorum_checks: u64,
+    /// Reads that waited for a quorum check.
     pub reads: u64,
-    /// Rounds of read confirmation that fell back to openraft's heartbeats.
+    /// Quorum checks for reads that fell back to openraft's heartbeats.
     pub fallbacks: u64,
     /// Reads served by this replica that were hits.
     pub hits: u64,
@@ -45,8 +45,8 @@ pub struct ShardHistograms {
     pub queue_seconds: Histogram,
     /// Seconds from an entry's proposal until it was committed, and applied by this replica.
     pub entry_seconds: Histogram,
-    /// Seconds that a round of read confirmation took, those that failed included.
-    pub round_seconds: Histogram,
+    /// Seconds that a quorum check took, those that failed included.
+    pub quorum_check_seconds: Histogram,
 }
 
 /// Returns a histogram of times: from 0.1 ms, doubling, to 13 s.
@@ -62,7 +62,7 @@ impl Default for ShardHistograms {
             entry_commands: Histogram::new(commands.map(|count| count as f64)),
             queue_seconds: new_latency_histogram(),
             entry_seconds: new_latency_histogram(),
-            round_seconds: new_latency_histogram(),
+            quorum_check_seconds: new_latency_histogram(),
         }
     }
 }
@@ -72,7 +72,7 @@ pub(crate) struct ShardCounters {
     histograms: ShardHistograms,
     entries: AtomicU64,
     commands: AtomicU64,
-    rounds: AtomicU64,
+    quorum_checks: AtomicU64,
     reads: AtomicU64,
     fallbacks: AtomicU64,
     leader_changes: AtomicU64,
@@ -94,8 +94,8 @@ impl ShardCounters {
         self.histograms.entry_seconds.observe(after.as_secs_f64());
     }
 
-    pub(crate) fn record_read_round_duration(&self, after: Duration) {
-        self.histograms.round_seconds.observe(after.as_secs_f64());
+    pub(crate) fn record_quorum_check_duration(&self, after: Duration) {
+        self.histograms.quorum_check_seconds.observe(after.as_secs_f64());
     }
 
     /// Returns the histograms: clones share state.
@@ -104,12 +104,12 @@ impl ShardCounters {
     }
 
     /// Counts a quorum check shared by `reads` reads.
-    pub(crate) fn record_read_round(&self, reads: usize) {
-        self.rounds.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn record_quorum_check(&self, reads: usize) {
+        self.quorum_checks.fetch_add(1, Ordering::Relaxed);
         self.reads.fetch_add(reads as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn count_read_round_fallback(&self) {
+    pub(crate) fn count_quorum_check_fallback(&self) {
         self.fallbacks.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -118,7 +118,7 @@ impl ShardCounters {
         ShardStats {
             entries: read(&self.entries),
             commands: read(&self.commands),
-            rounds: read(&self.rounds),
+            quorum_checks: read(&self.quorum_checks),
             reads: read(&self.reads),
             fallbacks: read(&self.fallbacks),
             leader_changes: read(&self.leader_changes),

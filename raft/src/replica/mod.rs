@@ -13,7 +13,7 @@
 //!
 //! - A write is answered only with the reply that apply made (4), and an error says whether the
 //!   command can have been applied (7): see [`write::propose`].
-//! - A linearizable read looks up only after a round that began after it (5): see [`read`].
+//! - A linearizable read looks up only after a quorum check that began after it (5): see [`read`].
 //! - Snapshot, floor and purge move in the order that keeps a pair of snapshot and log (2): see
 //!   [`snapshots`].
 //! - Whatever halts a replica shows in [`Shard::failure`], for which its node ends.

@@ -44,7 +44,7 @@ pub(crate) struct WriteOutcomes {
     senders: BTreeMap<NodeId, SenderOutcomes>,
     /// For each node, the newest write attempt that it has given up: neither that attempt nor an older one may be
     /// proposed.
-    fences: BTreeMap<NodeId, (BootNumber, u64)>,
+    revoked: BTreeMap<NodeId, (BootNumber, u64)>,
 }
 
 /// The results of the writes of one process of one node, by the writes' sequence numbers. `None`: the result was too
@@ -140,13 +140,13 @@ impl WriteOutcomes {
     }
 
     /// Keeps the write attempt `id`, and its sender's older attempts, from being proposed by this replica.
-    pub(crate) fn fence(&mut self, id: WriteId) {
-        let fence = self.fences.entry(id.node).or_insert((id.boot, id.sequence));
-        *fence = (id.boot, id.sequence).max(*fence);
+    pub(crate) fn revoke(&mut self, id: WriteId) {
+        let newest = self.revoked.entry(id.node).or_insert((id.boot, id.sequence));
+        *newest = (id.boot, id.sequence).max(*newest);
     }
 
-    pub(super) fn is_fenced(&self, id: WriteId) -> bool {
-        self.fences.get(&id.node).is_some_and(|fence| (id.boot, id.sequence) <= *fence)
+    pub(super) fn is_revoked(&self, id: WriteId) -> bool {
+        self.revoked.get(&id.node).is_some_and(|newest| (id.boot, id.sequence) <= *newest)
     }
 }
 

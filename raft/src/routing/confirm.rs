@@ -1,14 +1,14 @@
 //! Confirms the reads of all shards that this node leads, with one frame to each peer (decision 13).
 //!
 //! ```text
-//!   shards' waiting reads --take--> round ==one frame a peer==> peers
+//!   shards' waiting reads --take--> check ==one frame a peer==> peers
 //!        ^                            |  majority of a group: its reads look up
 //!        +---- who comes meanwhile    |  no majority, or late: openraft confirms that group alone
 //! ```
 //!
-//! A round takes what waits and then sends, so no read joins frames that are on their way. Rounds
+//! A check takes what waits and then sends, so no read joins frames that are on their way. Checks
 //! follow each other, but a few overlap if the peers are far. One that hangs for a silent peer holds the next up for
-//! [`ROUND_BLOCK_MAX`] only, and goes on beside it with the groups that are still undecided. What makes
+//! [`CHECK_BLOCK_MAX`] only, and goes on beside it with the groups that are still undecided. What makes
 //! a peer's word count stands in [`crate::replica::read::confirm`].
 //!
 //! Where one peer makes a majority, the one that answered first of late is asked alone. The others are asked once it
@@ -43,9 +43,9 @@ pub const CONFIRM_LEADERSHIP: PeerCall<VoteConfirmRequests, Vec<bool>> =
     PeerCall::new(PeerRequestKind::ConfirmLeadership).version(1);
 
 /// Longest time that an unfinished quorum check for linearizable reads holds the next check up.
-const ROUND_BLOCK_MAX: Duration = Duration::from_millis(10);
+const CHECK_BLOCK_MAX: Duration = Duration::from_millis(10);
 /// Most quorum checks at once. With more, a read would hardly wait less, and each check would serve fewer.
-const OVERLAPPING_ROUNDS_MAX: usize = 4;
+const OVERLAPPING_CHECKS_MAX: usize = 4;
 /// How long the quickest peer may take to confirm reads before all peers are asked.
 const HEDGE_DELAY: Duration = Duration::from_millis(3);
 const FASTEST_PEER_PERIOD: Duration = Duration::from_millis(50);
@@ -59,35 +59,35 @@ pub struct VoteConfirmRequest {
     term: LeaderTerm,
 }
 
-/// Confirms the reads of all shards that this node leads, in rounds, until the node stops.
+/// Confirms the reads of all shards that this node leads, in checks, until the node stops.
 pub fn run_read_confirmer(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let quickest = Mutex::new(None);
         let (mut asking, mut late) = (FuturesUnordered::new(), FuturesUnordered::new());
         loop {
-            let overlaps = router.ctx.are_peers_far() && !Mutant::ReadJoinsRound.is_enabled();
-            let rounds_max = if overlaps { OVERLAPPING_ROUNDS_MAX } else { 1 };
+            let overlaps = router.ctx.are_peers_far() && !Mutant::ReadJoinsSentCheck.is_enabled();
+            let checks_max = if overlaps { OVERLAPPING_CHECKS_MAX } else { 1 };
             tokio::select! {
                 biased;
-                Some(round) = asking.next() => {
-                    if !ReadConfirmRound::is_decided(&round) {
-                        late.push(round.await_late_acks_or_fall_back().boxed());
+                Some(check) = asking.next() => {
+                    if !NodeQuorumCheck::is_decided(&check) {
+                        late.push(check.await_late_acks_or_fall_back().boxed());
                     }
                     continue;
                 }
                 Some(()) = late.next() => continue,
-                () = router.replicas.wait_until_a_read_is_queued(), if asking.len() < rounds_max => {}
+                () = router.replicas.wait_until_a_read_is_queued(), if asking.len() < checks_max => {}
             }
-            let taken = router.replicas.take_pending_reads(rounds_max);
+            let taken = router.replicas.take_pending_reads(checks_max);
             if !taken.is_empty() {
-                asking.push(ReadConfirmRound::new(&router, taken).query_peers(&router, &quickest));
+                asking.push(NodeQuorumCheck::new(&router, taken).query_peers(&router, &quickest));
             }
         }
     })
 }
 
 /// One quorum check, for the reads that were taken before it was sent.
-struct ReadConfirmRound {
+struct NodeQuorumCheck {
     /// Groups that no majority has confirmed yet.
     undecided: Vec<(ReadBatch, QuorumCheck)>,
     /// Groups that openraft must confirm.
@@ -103,30 +103,30 @@ struct ReadConfirmRound {
 /// The questions that one peer is asked in a quorum check for reads, one for each group.
 type VoteConfirmRequests = Vec<VoteConfirmRequest>;
 
-impl ReadConfirmRound {
+impl NodeQuorumCheck {
     fn new(router: &RequestRouter, taken: Vec<ReadBatch>) -> Self {
         let deadline =
             Instant::now() + router.ctx.allow_for_round_trips(router.ctx.config.settings.timers().reply_timeout());
         let (needs_fallback, unsent, unanswered, confirmed_by) = Default::default();
         let undecided = Vec::with_capacity(taken.len());
-        let mut round = Self { undecided, needs_fallback, unsent, unanswered, confirmed_by, deadline };
+        let mut check = Self { undecided, needs_fallback, unsent, unanswered, confirmed_by, deadline };
         for taken in taken {
             let Some(quorum_check) = taken.shard().new_quorum_check_if_leader() else {
-                round.needs_fallback.push(taken);
+                check.needs_fallback.push(taken);
                 continue;
             };
             let (group, term) = (taken.shard().group(), quorum_check.vote.term);
             for to in quorum_check.other_voters(taken.shard().replica_id()) {
                 let question = VoteConfirmRequest { group, to, term };
-                match round.unsent.iter_mut().find(|(node, _)| *node == to.node()) {
+                match check.unsent.iter_mut().find(|(node, _)| *node == to.node()) {
                     Some((_, questions)) => questions.push(question),
-                    None => round.unsent.push((to.node(), vec![question])),
+                    None => check.unsent.push((to.node(), vec![question])),
                 }
             }
-            round.undecided.push((taken, quorum_check));
+            check.undecided.push((taken, quorum_check));
         }
-        round.release_confirmed_reads();
-        round
+        check.release_confirmed_reads();
+        check
     }
 
     /// Asks the quickest peer if it completes every quorum, and else all. Waits for answers as long as the next quorum
@@ -144,7 +144,7 @@ impl ReadConfirmRound {
             }
         }
         self.send_requests(router, |_| true);
-        self.collect_responses(began + ROUND_BLOCK_MAX).await;
+        self.collect_responses(began + CHECK_BLOCK_MAX).await;
         *quickest.lock() = self.confirmed_by.map(|node| (node, began));
         self
     }

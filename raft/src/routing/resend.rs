@@ -3,7 +3,7 @@
 //! ```text
 //!   this node                         leader of term 5          leader of term 6
 //!     write, tagged, for term 5  -->  dies or hangs
-//!     what became of that tag?   ---------------------------->  fences the tag, commits an entry, looks it up
+//!     what became of that tag?   ---------------------------->  revokes the tag, commits an entry, looks it up
 //!     its result, or: not applied, so it is sent again under a new tag
 //! ```
 //!
@@ -11,7 +11,7 @@
 //!
 //! A write is proposed only in the term that it names. If the leader that is asked has a later term, its entry follows
 //! all entries of earlier terms that will ever commit. If it has the same term, it is the same process: its entry follows
-//! what it has proposed, and the fence refuses the write should it still arrive. No clock is involved.
+//! what it has proposed, and it refuses the revoked write should that still arrive. No clock is involved.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -295,7 +295,7 @@ impl ShardRequest for OutcomeQuery {
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        shard.write_outcomes().fence(self.id);
+        shard.write_outcomes().revoke(self.id);
         let nothing = LogCommand::Write(WriteRequest::batch(Vec::new(), [], BatchExecutionContext::default()));
         // Even a shard that is overloaded is asked again: the alternative is an unknown outcome.
         let barrier = router.propose(shard, nothing, None, deadline).await.ok();

@@ -43,7 +43,7 @@ macro_rules! mutants {
 mutants! {
     FollowerRead "follower-read" "a follower answers a linearizable read from its own state"
     NoReadIndex "no-read-index" "a leader answers linearizable reads without asking a majority"
-    ReadJoinsRound "read-joins-round" "a read joins a round of confirmation that is on its way"
+    ReadJoinsSentCheck "read-joins-round" "a read joins a quorum check that is on its way"
     SenderIsMajority "sender-is-majority" "a leader answers a forwarded read as if it and the sender were a majority"
     LeaseTooLong "lease-too-long" "a leader trusts its lease for ten times as long as it was given"
     NoRestartGuard "no-restart-guard" "a node that restarts votes at once, whatever it promised before"

@@ -188,6 +188,7 @@ mod tests {
             assert_eq!(SizeClass::of(bytes).unwrap().block_bytes, unsafe { libmimalloc_sys::mi_good_size(bytes) });
         }
         // Larger pages are not aligned to their size.
+        // See exceptions.toml: large-pages-of-the-allocator.
         for bytes in [96, 10_240, 10_241, 81_920] {
             let SizeClass { block_bytes, page_bytes } = SizeClass::of(bytes).unwrap();
             let blocks: Vec<_> = (0..8 * page_bytes / bytes).map(|_| Vec::<u8>::with_capacity(bytes)).collect();

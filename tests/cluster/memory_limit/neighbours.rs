@@ -84,6 +84,7 @@ fn no_small_write_waits_a_second_beside_any_client() {
     for shards in [1, 6] {
         let results = measure_all(shards);
         // The rate depends on how many cores are left beside a client that keeps the nodes busy, so it is only shown.
+        // See exceptions.toml: rate-beside-costly-clients.
         let halved = results.iter().filter(|(share, _)| *share < 0.5).count();
         let longest = results.iter().map(|(_, wait)| *wait).max().expect("there are clients");
         let least = results.iter().map(|(share, _)| *share).fold(f64::INFINITY, f64::min);

@@ -55,6 +55,7 @@ fn check_changing_sizes(limit_mib: u64) {
             });
         }
         let count_kept = |keys: &[String]| reader.run_command(&format!("EXISTS {}", keys.join(" "))).parse::<usize>();
+        // See exceptions.toml: keys-kept-through-changing-sizes.
         let kept: usize = used.chunks(500).map(count_kept).map(|count| count.expect("it is a number")).sum();
         let peaks_mib: Vec<_> = nodes.iter().map(|node| node.memory_bytes("VmHWM") >> 20).collect();
         let data_mib = nodes[0].metric("steadfast_memory_bytes{part=\"data\"}") >> 20;

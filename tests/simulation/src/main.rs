@@ -197,6 +197,7 @@ fn seeds_pass_all_oracles() {
     );
     eprintln!("{coverage}: {}", path.display());
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
+    // See exceptions.toml: seeds-without-verdict.
     assert!(0 < requests && 10 * undecided.len() as u64 <= runs + 10, "too little was judged");
 }
 

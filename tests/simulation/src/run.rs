@@ -84,6 +84,7 @@ fn run_and_judge(script: &Script, keeps_trace: bool) -> RunReport {
     let (mut report, evidence) = paused_runtime().block_on(async {
         let cluster = SimCluster::new(script, keeps_trace);
         // A swap brings the keys of the other database into that of the restricted user.
+        // See exceptions.toml: leaks-beside-swaps.
         let clients = Clients::new(&cluster, script.mentions("-select") && !script.mentions("SWAPDB"));
         let evidence = runtime::with_seed(cluster.seed, Box::pin(simulate(script, &clients))).await;
         let (violations, notes, trace) = (cluster.violations(), cluster.notes(), cluster.trace.take_lines());

@@ -81,6 +81,7 @@ impl Script {
         let disturbs = |line: &Line| line.actor == FAULT && !line.reshards() || line.actor == OPERATOR;
         // A coordinator without a shard's replica makes a round trip for each step, which slow links add up to seconds.
         let options = self.options(CLUSTER);
+        // See exceptions.toml: far-coordinators.
         let is_far =
             30 <= options.number("latency_ms", 0) && options.number("replicas", 3) < options.number("nodes", 0);
         !is_far

@@ -173,7 +173,7 @@ impl Handover {
         let marker = earlier
             .unwrap_or_else(|| format!("{MARKER_PREFIX}{} {:016x}", self.pair.standby_id, random_number()).into());
         if !is_closed {
-            self.source.overwrite(BatchSender::Unfenced, PROMOTION_CHECKPOINT, marker.clone()).await?;
+            self.source.overwrite(BatchSender::Ordinary, PROMOTION_CHECKPOINT, marker.clone()).await?;
         }
         self.source.ask(&FollowRequest::HandOver(marker.clone())).await?;
         let first = Checkpoint { is_ending: true, ..Checkpoint::of_standby(&self.pair.standby_id, Some(wall_ms())) };

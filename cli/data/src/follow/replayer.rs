@@ -152,7 +152,7 @@ impl TargetCluster {
         if record.stored.is_empty() || self.count_keys().await?.iter().any(|count| 0 < *count) {
             return Ok(());
         }
-        self.commit(BatchSender::Unfenced, &mut record, Bytes::new(), Vec::new()).await
+        self.commit(BatchSender::Ordinary, &mut record, Bytes::new(), Vec::new()).await
     }
 
     /// Returns what the holder of `checkpoint` has to tell. A replicator of an earlier release tells nothing.

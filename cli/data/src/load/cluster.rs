@@ -40,7 +40,7 @@ pub(crate) struct TargetCluster {
     patience: Option<Duration>,
 }
 
-/// Who sends a batch, which decides how the cluster's fence treats it.
+/// Who sends a batch, which decides how the cluster's cordon treats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchSender {
     Replicator,
@@ -48,7 +48,7 @@ pub(crate) enum BatchSender {
         attempt: u64,
     },
     /// A tool that writes beside the cluster's clients.
-    Unfenced,
+    Ordinary,
 }
 
 /// A checkpoint as the cluster has it, and so the right to write the next.
@@ -67,7 +67,7 @@ pub(crate) enum LoadError {
     Refused(Failure),
     #[error("another command has taken this one's place")]
     Superseded,
-    /// The fence that the sender has raised is down, or is about to be.
+    /// The cordon that the sender has raised is down, or is about to be.
     #[error("the cluster follows nothing any more")]
     Ended,
     #[error("the cluster does not apply a change of {} MiB within {} s", .bytes >> 20, TIMEOUT_MAX.as_secs())]
@@ -93,7 +93,7 @@ impl BatchSender {
         match self {
             Self::Replicator => FollowRequest::Replay(calls),
             Self::WholeRestore { attempt } => FollowRequest::Load { attempt: Some(attempt), calls },
-            Self::Unfenced => FollowRequest::Load { attempt: None, calls },
+            Self::Ordinary => FollowRequest::Load { attempt: None, calls },
         }
     }
 }
@@ -150,7 +150,7 @@ impl TargetCluster {
 
     /// Whether all nodes have [`Feature::PatchLoads`].
     pub(crate) async fn has_patch_loads(&self) -> Result<bool, LoadError> {
-        Ok(self.ask_if_known(&BatchSender::Unfenced.request(Vec::new())).await?.is_some())
+        Ok(self.ask_if_known(&BatchSender::Ordinary.request(Vec::new())).await?.is_some())
     }
 
     /// Whether all nodes have [`Feature::Handovers`].
@@ -229,7 +229,7 @@ impl TargetCluster {
         next: Bytes,
         calls: Vec<RedisCall>,
     ) -> Result<(), LoadError> {
-        let is_unconditional = Mutant::LoadIgnoresCheckpoint.is_enabled() && sender == BatchSender::Unfenced;
+        let is_unconditional = Mutant::LoadIgnoresCheckpoint.is_enabled() && sender == BatchSender::Ordinary;
         let first =
             RedisCall::set_checkpoint(held.number, next.clone(), (!is_unconditional).then(|| held.stored.clone()));
         let request = sender.request(std::iter::once(first).chain(calls).collect());

@@ -1,6 +1,6 @@
-//! Sends a backup to a cluster, under the fence that keeps all other writes out.
+//! Sends a backup to a cluster, under the cordon that keeps all other writes out.
 //!
-//! Whole keys go in concurrent batches, which may be repeated: under the fence, a key only ever gets one value. A larger
+//! Whole keys go in concurrent batches, which may be repeated: under the cordon, a key only ever gets one value. A larger
 //! key goes under the checkpoint of its slot. If the attempt is lost, the transfer takes a new one, which makes the shards
 //! refuse the old one, and sends those keys again from their beginning.
 

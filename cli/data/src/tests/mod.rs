@@ -242,7 +242,7 @@ fn backup_of_release_0_3_with_producers_restores() {
 }
 
 #[test]
-fn only_the_imports_of_release_0_3s_restore_pass_its_fence() {
+fn only_the_imports_of_release_0_3s_restore_pass_its_cordon() {
     run_test_without_token(2, async |connection, _| {
         let (line, begin) = (r#"{"key": "a", "value": "1"}"#, json!({ "backup": 7, "bytes": 0, "revision": 0 }));
         post(connection, "/v1/restore/begin", begin).await;

@@ -111,7 +111,7 @@ impl StatusMonitor {
     pub fn following(&self) -> Option<FollowingLag> {
         let table = self.ctx.routing_table();
         let (map, now_ms) = (table.cluster_map(), self.ctx.io.clock.wall_ms());
-        map.restore_fence().is_following().then(|| FollowingLag {
+        map.restore_cordon().is_following().then(|| FollowingLag {
             source: map.followed().map(|it| it.source.clone()),
             lag: map.followed().and_then(|it| it.as_of).map(|at| Duration::from_millis(now_ms.saturating_sub(at.0))),
         })

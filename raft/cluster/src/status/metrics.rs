@@ -204,7 +204,7 @@ impl StatusMonitor {
         });
         count("shard_proposals", "Entries proposed by this replica", &|it| it.stats().entries);
         count("shard_proposed_commands", "Commands in proposed entries", &|it| it.stats().commands);
-        count("shard_read_rounds", "Quorum confirmation rounds for reads", &|it| it.stats().rounds);
+        count("shard_read_rounds", "Quorum confirmation rounds for reads", &|it| it.stats().quorum_checks);
         count(
             "shard_read_fallbacks",
             "Read rounds that fell back to shard heartbeats: unresponsive peer or new leader",
@@ -237,7 +237,7 @@ impl StatusMonitor {
             &it.histograms().entry_seconds
         });
         family("shard_read_round_seconds", "Latency of a read confirmation round", &|it| {
-            &it.histograms().round_seconds
+            &it.histograms().quorum_check_seconds
         });
         family("shard_snapshot_seconds", "Time to write a snapshot", &|it| &it.snapshots().metrics.seconds);
     }

@@ -122,13 +122,14 @@ impl<'a> AdminHandle<'a> {
         // The caller should hear the reason rather than of a timeout.
         let gives_up_at = deadline - (deadline - Instant::now()) / 4;
         loop {
-            let fence = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence();
-            if !fence.is_up()
-                || fence.is_following() && is_whole_copy(&self.checkpoint(MAIN_CHECKPOINT, deadline).await?)
+            let cordon =
+                self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_cordon();
+            if !cordon.is_up()
+                || cordon.is_following() && is_whole_copy(&self.checkpoint(MAIN_CHECKPOINT, deadline).await?)
             {
                 return Ok(());
             }
-            if fence.is_restoring() || gives_up_at <= Instant::now() {
+            if cordon.is_restoring() || gives_up_at <= Instant::now() {
                 return Err(BackupError::PartialCopy);
             }
             sleep(POLL_INTERVAL).await;

@@ -1,11 +1,11 @@
 //! What a replicator asks of the cluster that it fills: a standby, or the successor of a Redis (decision 49).
 //!
 //! ```text
-//!   Begin    raise the replicator's fence on an empty cluster
+//!   Begin    raise the replicator's cordon on an empty cluster
 //!   Replay   apply the source's changes with their checkpoint, all or none       again and again
-//!   End      raise the revisions, and lower the fence
+//!   End      raise the revisions, and lower the cordon
 //!
-//!   HandOver raise the fence on a cluster that serves, which so becomes the standby of its standby
+//!   HandOver raise the cordon on a cluster that serves, which so becomes the standby of its standby
 //! ```
 //!
 //! Each request may be repeated. The checkpoint alone keeps a second replicator out. A restore sends its
@@ -20,7 +20,7 @@ use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_state::commands::validate_call_within;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::library::FunctionLibraries;
-use steadfast_state::entry::meta::{FenceHolder, FollowProgress, MetaCommand, RestoreRefusal};
+use steadfast_state::entry::meta::{CordonHolder, FollowProgress, MetaCommand, RestoreRefusal};
 use steadfast_state::failure::Failure;
 use steadfast_state::keyspace::checkpoints::{MAIN_CHECKPOINT, PROMOTION_CHECKPOINT};
 use steadfast_state::machine::meta::ClusterMap;
@@ -28,7 +28,7 @@ use steadfast_state::machine::recovery::revision_floor;
 use tokio::time::Instant;
 
 use super::AdminHandle;
-use super::restore::{ClusterSettings, RestoreError, check_has_fences};
+use super::restore::{ClusterSettings, RestoreError, check_has_cordons};
 
 const ENDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
 
@@ -49,7 +49,7 @@ pub enum FollowRequest {
     CountKeys,
     /// Opens the cluster to clients, with revisions above any that a source can have that has reached this one.
     End(Revision),
-    /// A batch of a restore: of the `attempt` that holds the fence, or else into a cluster that serves. If it begins with a
+    /// A batch of a restore: of the `attempt` that holds the cordon, or else into a cluster that serves. If it begins with a
     /// checkpoint, it is applied as a `Replay` is. Otherwise each shard applies its calls, perhaps repeatedly. Since 0.5.
     Load {
         attempt: Option<u64>,
@@ -113,7 +113,7 @@ impl<'a> AdminHandle<'a> {
     pub fn follow(self, request: FollowRequest, deadline: Instant) -> BoxFuture<'a, Result<RedisReply, RestoreError>> {
         Box::pin(async move {
             self.node.require(Feature::Backups, deadline).await?;
-            self.inner.ctx.with_cluster_map(check_has_fences)?;
+            self.inner.ctx.with_cluster_map(check_has_cordons)?;
             let settings = self.node.settings();
             match request {
                 FollowRequest::Begin => Box::pin(self.begin_following(deadline)).await?,
@@ -158,33 +158,34 @@ impl<'a> AdminHandle<'a> {
     }
 
     async fn begin_following(self, deadline: Instant) -> Result<(), RestoreError> {
-        let fence = loop {
+        let cordon = loop {
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
-            let before = table.cluster_map().restore_fence();
+            let before = table.cluster_map().restore_cordon();
             if table.cluster_map().has_unfinished_restore() {
                 return Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::InProgress)).into());
             }
-            let fence = if before.is_following() { before } else { before.next(Some(FenceHolder::Replicator)) };
+            let cordon = if before.is_following() { before } else { before.next(Some(CordonHolder::Replicator)) };
             // A mistake must not close a cluster that serves, even for a moment.
             if !before.is_following() {
                 self.check_no_keys_of_clients(deadline).await?;
             }
-            // The fence may be a handover's, which must not be lowered below.
+            // The cordon may be a handover's, which must not be lowered below.
             if !self.checkpoint(PROMOTION_CHECKPOINT, deadline).await?.is_empty() {
                 return Err(RestoreError::Promoted);
             }
-            self.replace_fence(fence, deadline).await?;
-            if self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence() == fence {
-                break fence;
+            self.replace_cordon(cordon, deadline).await?;
+            if self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_cordon() == cordon
+            {
+                break cordon;
             }
         };
         // Only now can no write come after the check.
         let checked = self.check_no_keys_of_clients(deadline).await;
         if let Err(RestoreError::NotEmpty(_)) = checked {
-            self.replace_fence(fence.next(None), deadline).await?;
+            self.replace_cordon(cordon.next(None), deadline).await?;
         }
         checked?;
-        self.forget_clients(fence.number, deadline).await?;
+        self.forget_clients(cordon.number, deadline).await?;
         self.raise_revisions(Revision(0), deadline).await?;
         self.node.settings().wait_for_map_propagation(deadline).await;
         Ok(())
@@ -193,19 +194,21 @@ impl<'a> AdminHandle<'a> {
     async fn hand_over(self, marker: Bytes, deadline: Instant) -> Result<(), RequestError> {
         self.node.require(Feature::Handovers, deadline).await?;
         loop {
-            // In this order: whoever opens the cluster again changes the checkpoint first, and then the fence.
-            let before = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence();
+            // In this order: whoever opens the cluster again changes the checkpoint first, and then the cordon.
+            let before =
+                self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_cordon();
             if marker.is_empty() || marker != self.checkpoint(PROMOTION_CHECKPOINT, deadline).await? {
                 return Err(ENDED);
             }
             if before.is_restoring() {
                 return Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::InProgress)));
             }
-            let fence = if before.is_following() { before } else { before.next(Some(FenceHolder::Replicator)) };
-            self.replace_fence(fence, deadline).await?;
-            if self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence() == fence {
+            let cordon = if before.is_following() { before } else { before.next(Some(CordonHolder::Replicator)) };
+            self.replace_cordon(cordon, deadline).await?;
+            if self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_cordon() == cordon
+            {
                 // The other cluster is about to grant the same locks.
-                return self.forget_clients(fence.number, deadline).await;
+                return self.forget_clients(cordon.number, deadline).await;
             }
         }
     }
@@ -253,8 +256,9 @@ impl<'a> AdminHandle<'a> {
         expected: Option<Bytes>,
         deadline: Instant,
     ) -> Result<(), RequestError> {
-        let mut fence = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_fence();
-        if fence.is_following() {
+        let mut cordon =
+            self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().restore_cordon();
+        if cordon.is_following() {
             // This request may be late, and the replicator have gone on since.
             let stored = self.checkpoint(MAIN_CHECKPOINT, deadline).await?;
             if expected.is_some_and(|it| it.is_empty() || it != stored) {
@@ -265,15 +269,15 @@ impl<'a> AdminHandle<'a> {
                 return Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Following)));
             }
             // The following may have begun under release 0.4. A repeat of this request may have ended it meanwhile.
-            match self.forget_clients(fence.number, deadline).await {
+            match self.forget_clients(cordon.number, deadline).await {
                 Err(error) if error != ENDED => return Err(error),
                 Ok(()) | Err(_) => {}
             }
             self.raise_revisions(reached, deadline).await?;
-            fence = fence.next(None);
+            cordon = cordon.next(None);
         }
         // If this is a repeat, some shard may not have heard.
-        self.replace_fence(fence, deadline).await?;
+        self.replace_cordon(cordon, deadline).await?;
         self.node.settings().wait_for_map_propagation(deadline).await;
         Ok(())
     }
@@ -349,5 +353,5 @@ impl<'a> AdminHandle<'a> {
 
 /// Returns the number that a replicator's writes name.
 fn following_number(map: &ClusterMap) -> Result<u64, RequestError> {
-    Some(map.restore_fence()).filter(|fence| fence.is_following()).map(|fence| fence.number).ok_or(ENDED)
+    Some(map.restore_cordon()).filter(|cordon| cordon.is_following()).map(|cordon| cordon.number).ok_or(ENDED)
 }

@@ -1,12 +1,12 @@
 //! The first and last steps of a restore. Between them, its client [loads](super::load) the keys (decision 40).
 //!
 //! ```text
-//!   start    raise the fence in shard 0, then in the others | check that they are empty | record the backup
-//!   finish   settings | record it as complete | lower the fence in shard 0, then in the others
+//!   start    raise the cordon in shard 0, then in the others | check that they are empty | record the backup
+//!   finish   settings | record it as complete | lower the cordon in shard 0, then in the others
 //! ```
 //!
-//! Each start takes the [fence](RestoreFence) over, so the shards refuse whatever earlier attempts still send. Any step
-//! may be interrupted: leaders copy the fence from shard 0 by themselves, and a repeat goes by the record there.
+//! Each start takes the [cordon](RestoreCordon) over, so the shards refuse whatever earlier attempts still send. Any step
+//! may be interrupted: leaders copy the cordon from shard 0 by themselves, and a repeat goes by the record there.
 //!
 //! Settings come last, so that no quota or default TTL changes a key on its way in.
 
@@ -21,7 +21,7 @@ use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::entry::access::UserDirectory;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::library::FunctionLibraries;
-use steadfast_state::entry::meta::{FenceHolder, MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal};
+use steadfast_state::entry::meta::{CordonHolder, MetaCommand, RestoreCordon, RestoreRecord, RestoreRefusal};
 use steadfast_state::entry::namespace::NamespaceTable;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::recovery::revision_floor;
@@ -46,7 +46,7 @@ pub struct RestoreStart {
     pub backup: u64,
     /// The highest revision among the backup's shards.
     pub revision: Revision,
-    pub holder: FenceHolder,
+    pub holder: CordonHolder,
     /// Whether `holder` only wants a new attempt, to shut out its own requests whose outcome is unknown.
     pub is_renewal: bool,
 }
@@ -120,10 +120,10 @@ pub enum RestoreError {
 
 impl<'a> AdminHandle<'a> {
     /// Returns the attempt number of a restore begun by release 0.3's command, if such a restore holds the restore
-    /// fence.
+    /// cordon.
     pub fn unnamed_restore_attempt(self) -> Option<u64> {
-        let fence = self.inner.ctx.with_cluster_map(ClusterMap::restore_fence);
-        (fence.holder == Some(FenceHolder::UnnamedRestore)).then_some(fence.number)
+        let cordon = self.inner.ctx.with_cluster_map(ClusterMap::restore_cordon);
+        (cordon.holder == Some(CordonHolder::UnnamedRestore)).then_some(cordon.number)
     }
 
     /// Checks, without a change, that [`Self::start_restore`] would accept this backup.
@@ -131,7 +131,7 @@ impl<'a> AdminHandle<'a> {
         Box::pin(async move {
             self.node.require(Feature::Backups, deadline).await?;
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
-            check_has_fences(table.cluster_map())?;
+            check_has_cordons(table.cluster_map())?;
             self.check_empty(table.cluster_map(), backup, deadline).await
         })
     }
@@ -177,22 +177,22 @@ impl<'a> AdminHandle<'a> {
     pub fn start_restore(self, start: RestoreStart, deadline: Instant) -> BoxFuture<'a, Result<u64, RestoreError>> {
         Box::pin(async move {
             self.node.require(Feature::Backups, deadline).await?;
-            let (before, fence) = loop {
+            let (before, cordon) = loop {
                 let table = self.node.settings().routing_table_linearizable(deadline).await?;
-                let (map, before) = (table.cluster_map(), table.cluster_map().restore_fence());
-                check_has_fences(map)?;
+                let (map, before) = (table.cluster_map(), table.cluster_map().restore_cordon());
+                check_has_cordons(map)?;
                 if before.is_following() {
                     return Err(RestoreError::Following);
                 }
                 if start.is_renewal && before.holder != Some(start.holder) {
                     return Err(SUPERSEDED.into());
                 }
-                // A mistake neither closes a cluster that serves, nor stops another restore. But a fence that a failed start or
+                // A mistake neither closes a cluster that serves, nor stops another restore. But a cordon that a failed start or
                 // finish has left must come down.
                 if !before.is_up() || map.restore().is_some_and(|record| !record.is_complete) {
                     self.check_empty(map, start.backup, deadline).await?;
                 }
-                if self.replace_fence(before.next(Some(start.holder)), deadline).await? {
+                if self.replace_cordon(before.next(Some(start.holder)), deadline).await? {
                     break (before, before.next(Some(start.holder)));
                 }
             };
@@ -202,16 +202,16 @@ impl<'a> AdminHandle<'a> {
                 let holder = before
                     .holder
                     .filter(|_| !matches!(refusal, RestoreError::NotEmpty(_) | RestoreError::AlreadyRestored));
-                self.replace_fence(fence.next(holder), deadline).await?;
+                self.replace_cordon(cordon.next(holder), deadline).await?;
                 return Err(refusal);
             }
-            self.node.for_restore(Some(fence.number)).admin().record_start(start, deadline).await?;
-            Ok(fence.number)
+            self.node.for_restore(Some(cordon.number)).admin().record_start(start, deadline).await?;
+            Ok(cordon.number)
         })
     }
 
     /// Starts a restore for release 0.3's command, which knows only the `bytes` of all keys together. Until all nodes
-    /// know restore fences, the restore has no fence.
+    /// know restore cordons, the restore has no cordon.
     pub fn start_unnamed_restore(
         self,
         start: RestoreStart,
@@ -223,7 +223,7 @@ impl<'a> AdminHandle<'a> {
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
             self.check_empty(table.cluster_map(), start.backup, deadline).await?;
             self.check_fits(table.cluster_map(), bytes)?;
-            if check_has_fences(table.cluster_map()).is_ok() {
+            if check_has_cordons(table.cluster_map()).is_ok() {
                 self.start_restore(start, deadline).await?;
                 // The node that gets an import finds the attempt in its own map.
                 self.node.settings().wait_for_map_propagation(deadline).await;
@@ -263,9 +263,9 @@ impl<'a> AdminHandle<'a> {
                 let complete = MetaCommand::Restore(RestoreRecord { backup, is_complete: true });
                 node.settings().commit_meta_command_and_wait(complete, deadline).await?;
             }
-            // If this repeats a finish, the fence is down already, but some shard may not have heard.
-            if let Some(number) = attempt.filter(|attempt| *attempt <= map.restore_fence().number) {
-                self.replace_fence(RestoreFence { number: number + 1, holder: None }, deadline).await?;
+            // If this repeats a finish, the cordon is down already, but some shard may not have heard.
+            if let Some(number) = attempt.filter(|attempt| *attempt <= map.restore_cordon().number) {
+                self.replace_cordon(RestoreCordon { number: number + 1, holder: None }, deadline).await?;
                 self.node.settings().wait_for_map_propagation(deadline).await;
             }
             Ok(())
@@ -278,16 +278,16 @@ impl<'a> AdminHandle<'a> {
         Box::pin(async move {
             let attempt = loop {
                 let table = self.node.settings().routing_table_linearizable(deadline).await?;
-                let fence = table.cluster_map().restore_fence();
+                let cordon = table.cluster_map().restore_cordon();
                 if !table.cluster_map().has_unfinished_restore() {
                     return Ok(false);
                 }
-                // A restore that release 0.3 has left has no fence.
-                if !fence.is_up() {
+                // A restore that release 0.3 has left has no cordon.
+                if !cordon.is_up() {
                     break None;
                 }
-                if self.replace_fence(fence.next(Some(FenceHolder::Abandonment)), deadline).await? {
-                    break Some(fence.number + 1);
+                if self.replace_cordon(cordon.next(Some(CordonHolder::Abandonment)), deadline).await? {
+                    break Some(cordon.number + 1);
                 }
             };
             self.node
@@ -296,7 +296,7 @@ impl<'a> AdminHandle<'a> {
                 .commit_meta_command_and_wait(MetaCommand::Restore(ABANDONED), deadline)
                 .await?;
             if let Some(number) = attempt {
-                if !self.replace_fence(RestoreFence { number: number + 1, holder: None }, deadline).await? {
+                if !self.replace_cordon(RestoreCordon { number: number + 1, holder: None }, deadline).await? {
                     return Err(SUPERSEDED);
                 }
                 self.node.settings().wait_for_map_propagation(deadline).await;
@@ -305,12 +305,12 @@ impl<'a> AdminHandle<'a> {
         })
     }
 
-    /// Offers `fence`, which says which restore may write, to shard 0, and returns whether it was taken. Either way,
-    /// all shards then have the fence of shard 0.
-    pub(super) async fn replace_fence(self, fence: RestoreFence, deadline: Instant) -> Result<bool, RequestError> {
-        let (_, is_taken) = self.inner.router.change_map(MetaCommand::RestoreFence(fence), deadline).await?;
-        let current = if is_taken { fence } else { self.inner.ctx.with_cluster_map(ClusterMap::restore_fence) };
-        self.send_to_all_data_shards(&MetaCommand::RestoreFence(current), deadline).await?;
+    /// Offers `cordon`, which says which restore may write, to shard 0, and returns whether it was taken. Either way,
+    /// all shards then have the cordon of shard 0.
+    pub(super) async fn replace_cordon(self, cordon: RestoreCordon, deadline: Instant) -> Result<bool, RequestError> {
+        let (_, is_taken) = self.inner.router.change_map(MetaCommand::RestoreCordon(cordon), deadline).await?;
+        let current = if is_taken { cordon } else { self.inner.ctx.with_cluster_map(ClusterMap::restore_cordon) };
+        self.send_to_all_data_shards(&MetaCommand::RestoreCordon(current), deadline).await?;
         Ok(is_taken)
     }
 
@@ -364,7 +364,7 @@ impl<'a> AdminHandle<'a> {
 
     /// Fails if the cluster has anything but a part of this backup.
     async fn check_empty(self, map: &ClusterMap, backup: u64, deadline: Instant) -> Result<(), RestoreError> {
-        if map.restore_fence().is_following() {
+        if map.restore_cordon().is_following() {
             return Err(RestoreError::Following);
         }
         if map.restore() == Some(RestoreRecord { backup, is_complete: false }) {
@@ -411,8 +411,8 @@ impl<'a> AdminHandle<'a> {
     }
 }
 
-pub(super) fn check_has_fences(map: &ClusterMap) -> Result<(), RequestError> {
-    if !map.release().has(Feature::RestoreFences) {
+pub(super) fn check_has_cordons(map: &ClusterMap) -> Result<(), RequestError> {
+    if !map.release().has(Feature::RestoreCordons) {
         Err(RequestError::NotApplied(RequestRefusal::OldRelease))
     } else {
         Ok(())

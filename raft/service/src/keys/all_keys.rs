@@ -96,7 +96,7 @@ impl<'a> KeysHandle<'a> {
         let mut sum = DeletePrefixResult { deleted: 0, complete: true };
         // A step that deletes no key may still revoke miss leases.
         let mut has_applied = false;
-        // In rounds, so that a shard that is being written to does not keep the others from their turn.
+        // In passes, so that a shard that is being written to does not keep the others from their turn.
         while !destinations.is_empty() {
             // Report partial progress rather than a timeout.
             if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {

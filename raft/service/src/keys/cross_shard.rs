@@ -8,7 +8,7 @@
 //!   shard 2   ......... version, values | version, at the leader
 //! ```
 //!
-//! If no version has changed, all values were current at the bar. So the first round needs no leader, and a replica
+//! If no version has changed, all values were current at the bar. So the first pass needs no leader, and a replica
 //! here serves it, unless a reply needs the leader's clock. Of several calls, those before the first whose shard has changed are answered. A single call that
 //! keeps meeting writes goes to the coordinator after all.
 //!
@@ -61,7 +61,7 @@ impl<'a> KeysHandle<'a> {
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
         self.node.require(Feature::CrossShardRequests, deadline).await?;
         if request.modifiers().restore_attempt.is_some()
-            && self.inner.ctx.with_cluster_map(|map| map.restore_fence().is_restoring())
+            && self.inner.ctx.with_cluster_map(|map| map.restore_cordon().is_restoring())
             && let Some(shard) = request.slot().and_then(self.node.commands().slot_to_shard_fn())
         {
             // No shard would prepare it. A restore groups its keys by shard, so theirs has been split since.
@@ -126,13 +126,13 @@ impl<'a> KeysHandle<'a> {
         let at_hand = (ReadConsistency::Stale { max_staleness: None, min_applied: None }, LOCAL_READ_TIMEOUT);
         let reports_time = split.shards.iter().flat_map(|(_, calls)| calls).any(RedisCall::reports_time);
         let at_hand = (!is_stale && !reports_time).then(|| (at_hand.0, deadline.min(Instant::now() + at_hand.1)));
-        for (first_round, until) in at_hand.into_iter().chain(std::iter::repeat_n((consistency, deadline), attempts)) {
+        for (first_pass, until) in at_hand.into_iter().chain(std::iter::repeat_n((consistency, deadline), attempts)) {
             let versions = split.version_calls();
             let read = versions.iter().zip(&split.shards).map(|(version, (_, calls))| {
-                self.read_shard(std::iter::once(version).chain(calls).cloned().collect(), first_round, until)
+                self.read_shard(std::iter::once(version).chain(calls).cloned().collect(), first_pass, until)
             });
             let mut found = match try_join_all(read).await {
-                Err(_) if first_round != consistency => continue,
+                Err(_) if first_pass != consistency => continue,
                 found => found?,
             };
             let seen: Vec<_> = found.iter_mut().map(|response| response.body.remove(0)).collect();
@@ -148,7 +148,7 @@ impl<'a> KeysHandle<'a> {
                 let versions = self.read_versions(&versions[..found.len()], consistency, deadline).await?;
                 let current = split.leading_calls(|shard, _| versions[shard].body[0] == seen[shard]);
                 // A replica that lags is no reason to answer few calls at a time.
-                if current == 0 || current < split.merges.len() && first_round != consistency {
+                if current == 0 || current < split.merges.len() && first_pass != consistency {
                     stats.read_retries.inc();
                     continue;
                 }

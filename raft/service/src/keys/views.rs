@@ -381,7 +381,7 @@ impl<'a> KeysHandle<'a> {
         Ok(BackupView { view: ViewHandle { node: self.node.clone(), holder, number }, summary, page_number: 0 })
     }
 
-    /// Asks a shard's replicas in turn, round after round, until one opens a view. Node `current` is known to be up to
+    /// Asks a shard's replicas in turn, again and again, until one opens a view. Node `current` is known to be up to
     /// date.
     async fn open_at_any_replica<T: Decode>(
         self,

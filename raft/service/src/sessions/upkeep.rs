@@ -26,11 +26,11 @@ const CONCURRENT_CLOSES_MAX: usize = 128;
 const CONCURRENT_PRUNES_MAX: usize = 8;
 const PRUNE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const PRUNE_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Pruning makes sessions forget ephemeral keys that were deleted or overwritten. The pause after a round of pruning is
-/// this many times as long as the round.
+/// Pruning makes sessions forget ephemeral keys that were deleted or overwritten. The pause after a pass of pruning is
+/// this many times as long as the pass.
 const PRUNE_PAUSE_FACTOR: u32 = 50;
 /// Once the table of sessions has grown by this much, deleted and overwritten ephemeral keys are pruned from it without
-/// waiting for the next regular round.
+/// waiting for the next regular pass.
 const PRUNE_GROWTH_BYTES: u64 = limits::USER_SESSIONS_BYTES_MAX / 16;
 
 impl NodeInner {
@@ -144,7 +144,7 @@ impl SessionsHandle<'_> {
     }
 
     /// Runs a session operation across the shards of the session's ephemeral keys. A failure is only logged: the
-    /// calling loop finds the same work in its next round.
+    /// calling loop finds the same work in its next pass.
     async fn try_with_keys(self, operation: SessionOperation) {
         if let Err(error) = self.commit_with_keys(operation.clone(), next_deadline()).await {
             tracing::debug!(?operation, %error, "a session was left as it is");

@@ -200,7 +200,7 @@ impl<'a> SettingsHandle<'a> {
             None => command,
         };
         let (_, changed) = self.inner.router.change_map(command, deadline).await?;
-        // Nodes report once a second, so whoever holds the fence waits only once, after lowering it.
+        // Nodes report once a second, so whoever holds the cordon waits only once, after lowering it.
         if changed && restore_attempt.is_none() {
             self.wait_for_map_propagation(deadline).await;
         }
@@ -210,7 +210,7 @@ impl<'a> SettingsHandle<'a> {
     /// A cluster that follows takes settings, to prepare for its clients. But one that has handed over still has clients
     /// that do not know of that, and would lose what they set.
     async fn check_not_handed_over(self, deadline: Instant) -> Result<(), RequestError> {
-        if !self.inner.ctx.with_cluster_map(ClusterMap::restore_fence).is_following() {
+        if !self.inner.ctx.with_cluster_map(ClusterMap::restore_cordon).is_following() {
             return Ok(());
         }
         let (node, mut calls) = (self.node.with_full_rights(), vec![RedisCall::get_checkpoint(PROMOTION_CHECKPOINT)]);
@@ -245,13 +245,13 @@ impl<'a> SettingsHandle<'a> {
 }
 
 /// Keeps evicting keys while this node is nearly full, frees the states that change streams have left, and copies to lagging shards the cluster map's namespaces and
-/// restore fence, which blocks clients' writes while a backup is restored.
+/// restore cordon, which blocks clients' writes while a backup is restored.
 pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
     let mut tables = inner.ctx.watch_routing_table();
     loop {
         let table = inner.ctx.routing_table();
         push_namespaces_to_led_shards(&inner).await;
-        push_restore_fence_to_led_shards(&inner).await;
+        push_restore_cordon_to_led_shards(&inner).await;
         inner.replicas.request_evictions();
         let expired = inner.replicas.marks.take_expired(MemoryHeadroom(inner.ctx.io.memory));
         if !expired.is_empty() {
@@ -280,16 +280,16 @@ async fn push_namespaces_to_led_shards(inner: &NodeInner) {
     }
 }
 
-/// Copies the restore fence, which blocks clients' writes while a backup is restored, to the shards that this node
+/// Copies the restore cordon, which blocks clients' writes while a backup is restored, to the shards that this node
 /// leads and that lack its latest change, so that no shard stays blocked because another node failed.
-async fn push_restore_fence_to_led_shards(inner: &NodeInner) {
-    let fence = inner.ctx.with_cluster_map(ClusterMap::restore_fence);
+async fn push_restore_cordon_to_led_shards(inner: &NodeInner) {
+    let cordon = inner.ctx.with_cluster_map(ClusterMap::restore_cordon);
     let mut behind = inner.replicas.serving();
-    behind.retain(|it| it.is_leader() && it.read_applied_state().state.restore_fence().number < fence.number);
+    behind.retain(|it| it.is_leader() && it.read_applied_state().state.restore_cordon().number < cordon.number);
     let behind = behind.iter().map(|it| it.group().shard);
     let deadline = Instant::now() + limits::MEMORY_POLL_INTERVAL;
-    if let Err(error) = send_to_data_shards(inner, &MetaCommand::RestoreFence(fence), behind, deadline).await {
-        tracing::debug!(%error, "copying the fence of a restore will be retried");
+    if let Err(error) = send_to_data_shards(inner, &MetaCommand::RestoreCordon(cordon), behind, deadline).await {
+        tracing::debug!(%error, "copying the cordon of a restore will be retried");
     }
 }
 

@@ -72,8 +72,9 @@ impl<'a> StatusHandle<'a> {
     pub fn why_not_ready(self) -> Option<String> {
         // Peers are not told of a restore: they know, and changes of membership must go on.
         let is_restoring = || {
-            let is_closed = |it: &Shard| it.is_leader() && it.read_applied_state().state.restore_fence().is_restoring();
-            self.inner.ctx.with_cluster_map(ClusterMap::restore_fence).is_restoring()
+            let is_closed =
+                |it: &Shard| it.is_leader() && it.read_applied_state().state.restore_cordon().is_restoring();
+            self.inner.ctx.with_cluster_map(ClusterMap::restore_cordon).is_restoring()
                 || self.node.local_data_shards().iter().any(is_closed)
         };
         self.inner.monitor.why_not_ready().or_else(|| is_restoring().then(|| RESTORING_REASON.to_owned()))

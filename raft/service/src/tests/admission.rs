@@ -37,6 +37,7 @@ fn is_refused_for_memory(result: &Result<RedisReply, RequestError>) -> bool {
 fn concurrent_writes_that_each_fit_do_not_pass_the_limit_together() {
     // A known fault: a leader counts the writes of other nodes' leaders only once its node has applied them. So with
     // leaders on three nodes, only each one's own writes are bounded.
+    // See exceptions.toml: leaders-pass-memory-max.
     for (prefix, expected) in [("{seen}", 31..=31), ("seen", 31..=3 * 31)] {
         with_hosts(0, |_, fabric| {
             let expected = expected.clone();

@@ -170,6 +170,7 @@ fn follower_that_lacks_few_entries_but_many_bytes_is_not_asked_to_lead() {
             node.admin().transfer_leader(SHARD, target, Instant::now() + PATIENCE).await.unwrap_err().to_string();
         assert!(refused.contains("12 entries behind, which hold more than the limit of 8 MiB"), "{refused}");
         // The link was slow meanwhile, and the follower declines to lead for some time after that.
+        // See exceptions.toml: follower-after-narrow-link.
         sleep(4 * PATIENCE).await;
         assert_eq!(node.admin().transfer_leader(SHARD, target, Instant::now() + PATIENCE).await, Ok(()));
     });

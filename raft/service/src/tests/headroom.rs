@@ -174,6 +174,7 @@ fn replica_is_slowed_only_while_it_has_a_view_and_little_memory() {
                 let view = has_view.then(|| replica(&hosts[at]).read_applied_state().state.clone());
                 RESIDENT_BYTES.set(resident_bytes);
                 let took = time_of_ten_writes(&hosts[leader], &hosts[at]).await;
+                // See exceptions.toml: slowed-writes.
                 let is_slowed = Duration::from_millis(250) < took;
                 assert_eq!(is_slowed, has_view && 0 < resident_bytes, "{took:?} at {at}, with {resident_bytes} bytes");
                 drop(view);

@@ -1,4 +1,4 @@
-//! While a restore holds the fence, the shards take only the writes of its latest attempt.
+//! While a restore holds the cordon, the shards take only the writes of its latest attempt.
 
 use std::cell::Cell;
 
@@ -6,7 +6,7 @@ use steadfast_codec::types::{Database, Revision};
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
-use steadfast_state::entry::meta::{FenceHolder, MetaCommand, RestoreFence, RestoreRecord, RestoreRefusal};
+use steadfast_state::entry::meta::{CordonHolder, MetaCommand, RestoreCordon, RestoreRecord, RestoreRefusal};
 
 use super::cross_shard::bootstrap;
 use super::eviction::{bootstrap_with_policy, memory_limited_options};
@@ -21,7 +21,7 @@ const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restor
 
 async fn start(host: &SimHost, holder: u64, is_renewal: bool) -> Result<u64, RestoreError> {
     let start =
-        RestoreStart { backup: BACKUP, revision: Revision(0), holder: FenceHolder::Restore(holder), is_renewal };
+        RestoreStart { backup: BACKUP, revision: Revision(0), holder: CordonHolder::Restore(holder), is_renewal };
     host.node.admin().start_restore(start, deadline()).await
 }
 
@@ -137,10 +137,10 @@ fn abandoning_opens_the_cluster_and_shards_follow_shard_0_by_themselves() {
         assert!(matches!(start(&hosts[0], 1, false).await, Err(RestoreError::NotEmpty(_))));
         // As if a node had failed right after it told shard 0.
         for (number, holder, expected) in
-            [(100, Some(FenceHolder::Restore(1)), Err(IN_PROGRESS)), (101, None, Ok(RedisReply::Integer(3)))]
+            [(100, Some(CordonHolder::Restore(1)), Err(IN_PROGRESS)), (101, None, Ok(RedisReply::Integer(3)))]
         {
-            let fence = MetaCommand::RestoreFence(RestoreFence { number, holder });
-            node.inner.router.change_map(fence, deadline()).await.expect("it serves");
+            let cordon = MetaCommand::RestoreCordon(RestoreCordon { number, holder });
+            node.inner.router.change_map(cordon, deadline()).await.expect("it serves");
             sleep(Duration::from_secs(2)).await;
             assert_eq!(push(&hosts[2], None, keys[0]).await, expected);
         }
@@ -164,7 +164,7 @@ fn restore_evicts_nothing_and_neither_does_the_cluster_afterwards_if_it_fits() {
                 sleep(Duration::from_millis(if number == 60 { 1_500 } else { 1 })).await;
             }
             assert_eq!(node.keys().count_keys(Database::ZERO, deadline()).await, Ok(count));
-            finish(&hosts[0], attempt).await.expect("it holds the fence");
+            finish(&hosts[0], attempt).await.expect("it holds the cordon");
             sleep(Duration::from_secs(5)).await;
             assert_eq!(node.keys().count_keys(Database::ZERO, deadline()).await == Ok(count), is_kept);
         });

@@ -247,8 +247,8 @@ impl LeaderBalancer {
                 if attempts.is_empty() {
                     return view.shards.iter().all(|shard| shard.leader_view.is_none());
                 }
-                let round = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
-                join_all(attempts.iter().map(|(shard, to)| hand_over_shard(shard, *to, round))).await;
+                let until = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
+                join_all(attempts.iter().map(|(shard, to)| hand_over_shard(shard, *to, until))).await;
                 if deadline <= Instant::now() {
                     return self.replicas.all().iter().all(|shard| !shard.is_leader());
                 }

@@ -11,7 +11,7 @@
 use futures_util::future::join_all;
 use steadfast_codec::{Feature, limits};
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::meta::FenceHolder;
+use steadfast_state::entry::meta::CordonHolder;
 use steadfast_state::entry::request::{UploadPiece, UploadStep};
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
@@ -53,8 +53,8 @@ impl LocalReplicas {
             return Ok(Some(reservation));
         }
         // A restore has been found to fit before it began, and a full cache may take a little more than the limit.
-        let holder = shard.read_applied_state().state.restore_fence().holder;
-        if matches!(holder, Some(FenceHolder::Restore(_) | FenceHolder::Abandonment)) {
+        let holder = shard.read_applied_state().state.restore_cordon().holder;
+        if matches!(holder, Some(CordonHolder::Restore(_) | CordonHolder::Abandonment)) {
             return Ok(None);
         }
         // The trial runs on a clone, where strings do not change in place.

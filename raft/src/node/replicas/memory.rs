@@ -89,7 +89,7 @@ impl LocalReplicas {
         let mut budgets = self.capacity.divide_budgets(holdings).into_iter().flatten();
         let with_budget = |shard: Shard| {
             // A budget from the time of a restore would outlive it, and evict the keys that have come since.
-            let budget = budgets.next().filter(|_| !shard.read_applied_state().state.restore_fence().is_up());
+            let budget = budgets.next().filter(|_| !shard.read_applied_state().state.restore_cordon().is_up());
             shard.set_has_recently_used_keys(budget.is_some_and(|it| it.is_warm));
             (shard, budget)
         };

@@ -144,7 +144,7 @@ impl LocalReplicas {
             absent: Mutex::default(),
             log_owners: tokio::sync::Mutex::new(log_owners),
             reads_wait: Arc::default(),
-            pacer: ProposalPacer::new(limits::ROUND_WAIT_MAX, ctx.config.settings.busy_requests_min),
+            pacer: ProposalPacer::new(limits::TURN_WAIT_MAX, ctx.config.settings.busy_requests_min),
             cursors: Arc::default(),
             script_runner: ScriptRunner::new(ctx.config.settings.script_limits, headroom, script_host(&ctx)),
             long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
@@ -196,7 +196,7 @@ impl LocalReplicas {
     /// Takes the waiting linearizable reads of all shards, for one quorum check, unless a shard has `checks_max` already.
     pub(crate) fn take_pending_reads(&self, checks_max: usize) -> Vec<ReadBatch> {
         let taken: Vec<_> = self.shards.load().values().filter_map(|it| it.take_pending_reads(checks_max)).collect();
-        self.pacer.record_read_round(taken.iter().map(ReadBatch::read_count).sum());
+        self.pacer.record_quorum_check(taken.iter().map(ReadBatch::read_count).sum());
         taken
     }
 

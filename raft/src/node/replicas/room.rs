@@ -25,10 +25,10 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const STEP_DIVISOR: u64 = 128;
 /// The time in which a cache may grow by the whole memory limit again. A burst that comes back soon finds its room.
 const REGROWTH_TIME: Duration = Duration::from_secs(1_000);
-/// How long a round waits for the shards' leaders to evict, and for short-lived clones of a state to end.
+/// How long a pass waits for the shards' leaders to evict, and for short-lived clones of a state to end.
 const EVICTION_WAIT_MAX: Duration = Duration::from_secs(2);
 const CLONE_WAIT_MAX: Duration = Duration::from_millis(200);
-/// After a round that has freed too little, the next waits for this long, and so many times as long as that took.
+/// After a pass that has freed too little, the next waits for this long, and so many times as long as that took.
 const FUTILE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const FUTILE_PAUSE_FACTOR: u32 = 10;
 

@@ -3,7 +3,7 @@
 //! The responder takes the waiting requests first, and only then computes the answer; later
 //! requests wait for the next one. So an answer is never older than its request.
 //!
-//! A request is a reference to the round that it has joined, so it allocates nothing, and only the first of a round
+//! A request is a reference to the batch that it has joined, so it allocates nothing, and only the first of a batch
 //! wakes the responder.
 
 use std::sync::{Arc, OnceLock};
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub(crate) struct CoalescingQueue<T> {
     state: Mutex<QueueState<T>>,
-    /// Tells the task that answers the requests of a new round.
+    /// Tells the task that answers the requests of a new batch.
     wake: Arc<Notify>,
 }
 
@@ -28,18 +28,18 @@ struct QueueState<T> {
 }
 
 #[derive(Debug)]
-struct Round<T> {
+struct SharedResponse<T> {
     response: OnceLock<Result<T, CoalescingError>>,
     answered: Notify,
 }
 
 /// A request that waits for its response.
 #[derive(Debug)]
-pub(crate) struct CoalescedRequest<T>(Arc<Round<T>>);
+pub(crate) struct CoalescedRequest<T>(Arc<SharedResponse<T>>);
 
 /// Requests that share one response. If this batch is dropped without a response, they fail.
 #[derive(Debug)]
-pub(crate) struct CoalescedRequests<T>(Arc<Round<T>>);
+pub(crate) struct CoalescedRequests<T>(Arc<SharedResponse<T>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CoalescingError {
@@ -67,11 +67,11 @@ impl<T: Clone> CoalescingQueue<T> {
             Some(next) if limits::READS_WAITING_MAX <= next.count() => Err(CoalescingError::Overloaded),
             Some(next) => Ok(CoalescedRequest(Arc::clone(&next.0))),
             None => {
-                let round = Arc::new(Round { response: OnceLock::new(), answered: Notify::new() });
-                state.next = Some(CoalescedRequests(Arc::clone(&round)));
+                let shared = Arc::new(SharedResponse { response: OnceLock::new(), answered: Notify::new() });
+                state.next = Some(CoalescedRequests(Arc::clone(&shared)));
                 drop(state);
                 self.wake.notify_one();
-                Ok(CoalescedRequest(round))
+                Ok(CoalescedRequest(shared))
             }
         }
     }
@@ -146,13 +146,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn request_never_gets_the_answer_of_a_round_that_has_begun() {
+    async fn request_never_gets_the_answer_of_a_batch_that_has_begun() {
         let queue = CoalescingQueue::new(Arc::default());
         let [mut first, mut second, mut late] = [(); 3].map(|()| Box::pin(queue.request()));
         assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
-        let round = queue.next_batch().await;
+        let batch = queue.next_batch().await;
         assert!(poll!(&mut late).is_pending());
-        round.respond_all(1);
+        batch.respond_all(1);
         assert_eq!((first.await, second.await, poll!(&mut late)), (Ok(1), Ok(1), Poll::Pending));
         queue.next_batch().await.respond_all(2);
         assert_eq!(late.await, Ok(2));
@@ -167,11 +167,11 @@ mod tests {
         }
         assert_eq!(queue.request().await, Err(CoalescingError::Overloaded));
         waiting.truncate(1);
-        let round = queue.next_batch().await;
-        assert_eq!(round.count(), 1, "cancelled ones do not count");
+        let batch = queue.next_batch().await;
+        assert_eq!(batch.count(), 1, "cancelled ones do not count");
         let mut later = Box::pin(queue.request());
         assert!(poll!(&mut later).is_pending());
-        drop(round);
+        drop(batch);
         queue.close();
         assert_eq!([waiting.remove(0).await, later.await, queue.request().await], [Err(CoalescingError::Closed); 3]);
     }

@@ -15,13 +15,13 @@
 //! and a vote is persisted before it is granted. Any two majorities share a voter. Had that voter
 //! granted `W` before replying, its stored vote would exceed V and it would have refused; so it grants
 //! `W` after its reply, which came after the reads arrived. Memberships differ by at most one step, and
-//! adjacent ones share a voter too; the check uses the one in effect here when the round begins.
+//! adjacent ones share a voter too; the check uses the one in effect here when the check begins.
 //!
 //! *So every write acknowledged before the reads arrived was acknowledged by V or below V.* Those below
 //! V precede V's first entry in its log, because a leader has all earlier committed entries, and
 //! [`Shard::new_quorum_check_if_leader`] requires an entry of V itself to be applied. V applied its own writes before
 //! acknowledging them; this very process must also be the one that leads with V, since it may have to
-//! reapply what an earlier process applied. Reads run after the round, so there is nothing more to wait
+//! reapply what an earlier process applied. Reads run after the check, so there is nothing more to wait
 //! for.
 //!
 //! *A peer that has just restarted* may reply: votes are durable before they are granted, so its
@@ -32,7 +32,7 @@
 //!
 //! The proof needs of each voter only that it read its vote after the read had begun, not that the leader asked it to.
 //! So a node that forwards a read sends the vote that it has stored then, and the leader counts that as the voter's
-//! reply. Where the two are a majority, as among three, the read needs no round. A leader above V may be elected while
+//! reply. Where the two are a majority, as among three, the read needs no check. A leader above V may be elected while
 //! the read travels, but what that leader acknowledges is concurrent with the read.
 
 use openraft::ServerState;

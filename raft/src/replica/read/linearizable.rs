@@ -1,10 +1,10 @@
 //! Linearizable reads: waiting reads share one quorum check (decision 13).
 //!
-//! A read may only join a round whose frames are sent after it arrived. So the waiting reads are
-//! taken first, and then the round starts; later arrivals wait for the next one.
+//! A read may only join a check whose frames are sent after it arrived. So the waiting reads are
+//! taken first, and then the check starts; later arrivals wait for the next one.
 //!
-//! Rounds belong to the node, which confirms all its shards with one frame to each peer: see
-//! [`super::confirm`] for when such a round is valid. Otherwise openraft confirms this shard alone.
+//! Checks belong to the node, which confirms all its shards with one frame to each peer: see
+//! [`super::confirm`] for when such a check is valid. Otherwise openraft confirms this shard alone.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -108,7 +108,7 @@ impl Shard {
         }
         let waiting = reads.queue.try_next_batch()?;
         reads.running_checks.fetch_add(1, Ordering::Relaxed);
-        self.inner.counts.record_read_round(waiting.count());
+        self.inner.counts.record_quorum_check(waiting.count());
         Some(ReadBatch { shard: self.clone(), waiting: Some(waiting), began: Instant::now() })
     }
 
@@ -117,7 +117,7 @@ impl Shard {
     /// support openraft's confirmation.
     async fn confirm_by_heartbeats(&self) -> Result<(), ReadConfirmError> {
         let began = self.inner.network.ack_times().now();
-        let rounds = async {
+        let confirmed = async {
             self.confirm_by_openraft().await?;
             while !self.has_quorum_ack_since(|moment| began < moment) {
                 self.confirm_by_openraft().await?;
@@ -125,7 +125,7 @@ impl Shard {
             Ok(())
         };
         let timeout = self.allow_for_round_trips(self.inner.timers.election_max);
-        tokio::time::timeout(timeout, rounds).await.unwrap_or(Err(ReadConfirmError::NotLeader))
+        tokio::time::timeout(timeout, confirmed).await.unwrap_or(Err(ReadConfirmError::NotLeader))
     }
 
     async fn confirm_by_openraft(&self) -> Result<(), ReadConfirmError> {
@@ -152,7 +152,7 @@ impl ReadBatch {
     /// Tells the batch's reads that a majority has confirmed this replica as leader.
     pub(crate) fn complete_confirmed(mut self) {
         self.respond(Ok(()));
-        if Mutant::ReadJoinsRound.is_enabled()
+        if Mutant::ReadJoinsSentCheck.is_enabled()
             && let Some(joined) = self.shard.inner.reads.queue.try_next_batch()
         {
             joined.respond_all(Ok(None));
@@ -160,14 +160,14 @@ impl ReadBatch {
     }
 
     pub(crate) async fn fall_back_to_openraft(mut self) {
-        self.shard.inner.counts.count_read_round_fallback();
+        self.shard.inner.counts.count_quorum_check_fallback();
         let confirmed = self.shard.confirm_by_heartbeats().await;
         self.respond(confirmed);
     }
 
     fn respond(&mut self, confirmed: Result<(), ReadConfirmError>) {
         if let Some(waiting) = self.waiting.take() {
-            self.shard.inner.counts.record_read_round_duration(self.began.elapsed());
+            self.shard.inner.counts.record_quorum_check_duration(self.began.elapsed());
             waiting.respond_all(confirmed.map(|()| self.shard.next_stamp()));
         }
     }

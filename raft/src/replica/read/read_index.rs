@@ -107,7 +107,7 @@ pub(crate) async fn run_read_index_loop(shard: Shard) {
         let waiting = shard.inner.indexes.next_batch().await;
         let index = shard.fetch_read_index().await;
         waiting.respond_all(index);
-        if Mutant::ReadJoinsRound.is_enabled()
+        if Mutant::ReadJoinsSentCheck.is_enabled()
             && let Some(joined) = shard.inner.indexes.try_next_batch()
         {
             joined.respond_all(index);

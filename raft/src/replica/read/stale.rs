@@ -7,7 +7,7 @@
 //! ```text
 //!   here     T ---------+                            +-- applied -- answer: now - T old
 //!                        \ ReadIndex                / position
-//!   leader                +-- a whole round --------+
+//!   leader                +-- a quorum check -------+
 //! ```
 //!
 //! See [`super::read_index`] for the leader's reply and why it suffices.
@@ -334,7 +334,7 @@ pub(crate) async fn run_staleness_refresher(shard: Shard) {
         shard.refresh_staleness(&mut unsettled).await;
         // With no known age, refresh at once: quorum may be lost soon after the start.
         if !freshness.has_recent_stale_reads() && freshness.current_staleness_bound().is_some() {
-            // At the same moment as the node's other replicas: they share packets, and the leader's round.
+            // At the same moment as the node's other replicas: they share packets, and the leader's quorum check.
             let past_ns = freshness.clock.boottime().as_nanos() % REFRESH_INTERVAL_IDLE.as_nanos();
             let idle = timeout(REFRESH_INTERVAL_IDLE - Duration::from_nanos_u128(past_ns), freshness.wanted.notified());
             drop(idle.await);

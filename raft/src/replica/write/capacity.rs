@@ -201,7 +201,7 @@ impl NodeMemoryCapacity {
     pub(crate) fn evictable_bytes(&self, state: &ShardStateMachine) -> u64 {
         let over = self.used_bytes().saturating_sub(self.bytes_max().unwrap_or(u64::MAX));
         let cold = self.0.cold_bytes.load(Ordering::Relaxed).saturating_sub(over);
-        state.evictable_bytes(self.policy()).max(if state.restore_fence().is_following() { 0 } else { cold })
+        state.evictable_bytes(self.policy()).max(if state.restore_cordon().is_following() { 0 } else { cold })
     }
 
     /// Returns the allowed size of a replica of `bytes`: smaller if the node is over its limit.

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use steadfast_io::transport::offload::wait_for_second_poll;
 use tokio::time::timeout;
 
-use super::pacer::{GatheringTurn, ProposalPacer};
+use super::pacer::{GatheringGuard, ProposalPacer};
 use crate::replica::Shard;
 
 /// How long writes are gathered behind an entry in flight. Then they wait in the queue, where their deadline counts.
@@ -28,7 +28,7 @@ impl Shard {
     }
 
     /// Waits until the gathered writes should be submitted. The turn must be dropped as soon as they are.
-    pub fn wait_for_next_entry(&self) -> BoxFuture<'_, GatheringTurn> {
+    pub fn wait_for_next_entry(&self) -> BoxFuture<'_, GatheringGuard> {
         Box::pin(async move {
             let proposer = &self.inner.proposer;
             if let Some(end) = proposer.room_for_entry() {

@@ -8,7 +8,7 @@
 //!
 //! An entry costs about the same whatever it contains, so it should batch the commands of all active clients.
 //! Clients that got their replies together send their next commands at about the same time. Proposing on the
-//! first of these would make the others wait a whole disk round, and the two groups would alternate
+//! first of these would make the others wait a whole commit, and the two groups would alternate
 //! indefinitely:
 //!
 //! ```text
@@ -16,7 +16,7 @@
 //!   waited a little  [ a b ] ... answered ... [ a b c d ] ... answered ... [ a b c d ] ...
 //! ```
 //!
-//! So a round waits until the queued commands number those that were queued when the replies went out, plus
+//! So a turn waits until the queued commands number those that were queued when the replies went out, plus
 //! those that were replied to.
 //!
 //! While commits are slow, the wait costs more time than it saves work. Each client that gets its reply then says
@@ -27,12 +27,12 @@
 //! # Invariants
 //!
 //! - A single client never waits: one command is expected, and it has arrived.
-//! - A round ends half an entry's latency after the last reply: clients that return do so at once, and
+//! - A turn ends half an entry's latency after the last reply: clients that return do so at once, and
 //!   others are not worth waiting for.
-//! - No wait exceeds [`limits::ROUND_WAIT_MAX`] by default, even while other shards keep replying. Both limits use a
+//! - No wait exceeds [`limits::TURN_WAIT_MAX`] by default, even while other shards keep replying. Both limits use a
 //!   timer, which may be two milliseconds late. Polling a clock would be more exact, but would take CPU time
 //!   from the clients being waited for.
-//! - Any waiter can end the round, so a cancelled one blocks no other.
+//! - Any waiter can end the turn, so a cancelled one blocks no other.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -47,7 +47,7 @@ use tokio::time::{Instant, timeout_at};
 use super::returning;
 use crate::replica::condition::NodeCondition;
 
-/// For how long a node counts as busy after a round of many reads, or a period of many writes.
+/// For how long a node counts as busy after a quorum check of many reads, or a period of many writes.
 const BUSY_PERIOD: Duration = Duration::from_millis(50);
 
 /// Has a node's shards propose their entries together, so that they share a disk sync. Cheap to clone; clones share
@@ -60,23 +60,23 @@ struct PacerState {
     wait_max: Duration,
     busy_requests_min: usize,
     created_at: Instant,
-    /// The clients whose commands are queued at any shard. Not under the lock of `round`, which every write would then take.
+    /// The clients whose commands are queued at any shard. Not under the lock of `turn`, which every write would then take.
     queued: AtomicUsize,
-    /// What `queued` will be once all clients replied to since the last round have returned. Changed under `round`'s
+    /// What `queued` will be once all clients replied to since the last turn have returned. Changed under `turn`'s
     /// lock.
     expected: AtomicUsize,
-    round: Mutex<ProposalPacerRound>,
-    /// Wakes waiters when the round is complete, is released, or gets a new deadline.
+    turn: Mutex<ProposalTurn>,
+    /// Wakes waiters when the turn is complete, is released, or gets a new deadline.
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct ProposalPacerRound {
+struct ProposalTurn {
     number: u64,
     /// The deadline for waiting for the expected commands.
     until: Option<Instant>,
     busy_until: Option<Instant>,
-    /// How many [`GatheringTurn`]s there are.
+    /// How many [`GatheringGuard`]s there are.
     gatherers: usize,
     /// The end of the current [`limits::SPARE_FOLLOWER_PERIOD`], and the writes in it.
     period: Option<(Instant, usize)>,
@@ -84,15 +84,15 @@ struct ProposalPacerRound {
 
 /// Keeps the shards from proposing, briefly, until gathered writes are in their queue.
 #[derive(Debug)]
-pub struct GatheringTurn(ProposalPacer);
+pub struct GatheringGuard(ProposalPacer);
 
-impl Drop for GatheringTurn {
+impl Drop for GatheringGuard {
     fn drop(&mut self) {
         let state = &self.0.0;
-        let mut round = state.round.lock();
-        round.gatherers -= 1;
-        if round.gatherers == 0 {
-            drop(round);
+        let mut turn = state.turn.lock();
+        turn.gatherers -= 1;
+        if turn.gatherers == 0 {
+            drop(turn);
             state.changed.notify_waiters();
         }
     }
@@ -100,15 +100,15 @@ impl Drop for GatheringTurn {
 
 impl Default for ProposalPacer {
     fn default() -> Self {
-        Self::new(limits::ROUND_WAIT_MAX, limits::BUSY_REQUESTS_MIN)
+        Self::new(limits::TURN_WAIT_MAX, limits::BUSY_REQUESTS_MIN)
     }
 }
 
 impl ProposalPacer {
     pub(crate) fn new(wait_max: Duration, busy_requests_min: usize) -> Self {
-        let (queued, expected, round, changed) = Default::default();
+        let (queued, expected, turn, changed) = Default::default();
         let created_at = Instant::now();
-        Self(Arc::new(PacerState { wait_max, busy_requests_min, created_at, queued, expected, round, changed }))
+        Self(Arc::new(PacerState { wait_max, busy_requests_min, created_at, queued, expected, turn, changed }))
     }
 
     pub(crate) fn record_queued(&self, clients: usize) {
@@ -125,8 +125,8 @@ impl ProposalPacer {
 
     /// Counts commands that a shard took off its queue, to propose them or to drop them.
     pub(crate) fn record_dequeued(&self, commands: usize) {
-        let _round = self.0.round.lock();
-        // They may also be counted as expected, if a reply went out since the last round.
+        let _turn = self.0.turn.lock();
+        // They may also be counted as expected, if a reply went out since the last turn.
         self.0.expected.store(self.0.expected.load(SeqCst).saturating_sub(commands), SeqCst);
         self.0.queued.fetch_sub(commands, SeqCst);
     }
@@ -137,10 +137,10 @@ impl ProposalPacer {
         if commands == 0 {
             return;
         }
-        let mut round = self.0.round.lock();
+        let mut turn = self.0.turn.lock();
         self.0.expected.store(self.0.expected.load(SeqCst).max(self.queued_count()) + commands, SeqCst);
-        round.until = Some(Instant::now() + self.0.wait_max.min(took / limits::ROUND_WAIT_DIVISOR));
-        drop(round);
+        turn.until = Some(Instant::now() + self.0.wait_max.min(took / limits::TURN_WAIT_DIVISOR));
+        drop(turn);
         // A fast entry shortens the wait of existing waiters.
         self.0.changed.notify_waiters();
     }
@@ -157,22 +157,22 @@ impl ProposalPacer {
         if condition.slow_step.is_none() || returning::note_reply() {
             return;
         }
-        let round = self.0.round.lock();
+        let turn = self.0.turn.lock();
         let expected = self.0.expected.load(SeqCst).saturating_sub(1);
         self.0.expected.store(expected, SeqCst);
-        drop(round);
+        drop(turn);
         if expected <= self.queued_count() {
             self.0.changed.notify_waiters();
         }
     }
 
-    pub(crate) fn record_read_round(&self, reads: usize) {
-        self.record_requests(&mut self.0.round.lock(), reads);
+    pub(crate) fn record_quorum_check(&self, reads: usize) {
+        self.record_requests(&mut self.0.turn.lock(), reads);
     }
 
-    fn record_requests(&self, round: &mut ProposalPacerRound, count: usize) {
+    fn record_requests(&self, turn: &mut ProposalTurn, count: usize) {
         if self.0.busy_requests_min <= count {
-            round.busy_until = Some(Instant::now() + BUSY_PERIOD);
+            turn.busy_until = Some(Instant::now() + BUSY_PERIOD);
         }
     }
 
@@ -180,7 +180,7 @@ impl ProposalPacer {
     /// off until then shares a write and a sync.
     pub(crate) fn period_end_if_busy(&self, period: Duration) -> Option<Instant> {
         let now = Instant::now();
-        self.0.round.lock().busy_until.filter(|until| now < *until)?;
+        self.0.turn.lock().busy_until.filter(|until| now < *until)?;
         let passed_ns = (now - self.0.created_at).as_nanos() % period.as_nanos();
         Some(now + period - Duration::from_nanos_u128(passed_ns))
     }
@@ -188,29 +188,29 @@ impl ProposalPacer {
     /// Waits until the node's shards are released to propose their next entries together. A shard calls this method
     /// when it has a command and no entry outstanding.
     pub(crate) async fn linger_for_expected_writes(&self) {
-        let number = self.0.round.lock().number;
+        let number = self.0.turn.lock().number;
         self.wait(|latest| self.deadline_or_release(number, latest)).await;
         // Release the other waiters too, even before their deadlines.
         self.0.changed.notify_waiters();
     }
 
     /// Waits until no further write is worth gathering.
-    pub(super) async fn linger_to_gather(&self) -> GatheringTurn {
+    pub(super) async fn linger_to_gather(&self) -> GatheringGuard {
         let number = {
-            let mut round = self.0.round.lock();
-            round.gatherers += 1;
-            round.number
+            let mut turn = self.0.turn.lock();
+            turn.gatherers += 1;
+            turn.number
         };
-        let turn = GatheringTurn(self.clone());
+        let gathering = GatheringGuard(self.clone());
         let deadline = |latest| {
-            let round = self.0.round.lock();
-            self.deadline_for_expected(&round, latest).filter(|_| number == round.number)
+            let turn = self.0.turn.lock();
+            self.deadline_for_expected(&turn, latest).filter(|_| number == turn.number)
         };
         self.wait(deadline).await;
         // The shards must not begin a wait of their own for the same clients.
-        self.0.round.lock().until = Some(self.0.created_at);
+        self.0.turn.lock().until = Some(self.0.created_at);
         self.0.changed.notify_waiters();
-        turn
+        gathering
     }
 
     /// Waits for as long as `deadline` returns one. It is told the latest that it may return.
@@ -225,31 +225,31 @@ impl ProposalPacer {
     }
 
     /// Returns until when to wait for the writes that are still expected, if any are.
-    fn deadline_for_expected(&self, round: &ProposalPacerRound, latest: Instant) -> Option<Instant> {
-        let until = round.until.map_or(latest, |until| until.min(latest));
+    fn deadline_for_expected(&self, turn: &ProposalTurn, latest: Instant) -> Option<Instant> {
+        let until = turn.until.map_or(latest, |until| until.min(latest));
         (self.queued_count() < self.0.expected.load(SeqCst) && Instant::now() < until).then_some(until)
     }
 
-    /// Returns the deadline of round `number` of the shards' joint proposals, capped at `latest`, or `None` once it is
+    /// Returns the deadline of turn `number` of the shards' joint proposals, capped at `latest`, or `None` once it is
     /// released. Releases it if it is due.
     fn deadline_or_release(&self, number: u64, latest: Instant) -> Option<Instant> {
-        let mut round = self.0.round.lock();
-        if number != round.number {
+        let mut turn = self.0.turn.lock();
+        if number != turn.number {
             return None;
         }
-        if let Some(until) = self.deadline_for_expected(&round, latest) {
+        if let Some(until) = self.deadline_for_expected(&turn, latest) {
             return Some(until);
         }
         let now = Instant::now();
-        if 0 < round.gatherers && now < latest {
+        if 0 < turn.gatherers && now < latest {
             return Some(latest);
         }
-        round.number += 1;
+        turn.number += 1;
         let (end, writes) =
-            round.period.filter(|(end, _)| now < *end).unwrap_or((now + limits::SPARE_FOLLOWER_PERIOD, 0));
+            turn.period.filter(|(end, _)| now < *end).unwrap_or((now + limits::SPARE_FOLLOWER_PERIOD, 0));
         let writes = writes + self.queued_count();
-        round.period = Some((end, writes));
-        self.record_requests(&mut round, writes);
+        turn.period = Some((end, writes));
+        self.record_requests(&mut turn, writes);
         self.0.expected.store(0, SeqCst);
         None
     }
@@ -272,8 +272,8 @@ mod tests {
         pacer.record_queued(commands);
     }
 
-    /// Runs a round of `commands` commands, and replies to them.
-    async fn run_round(pacer: &ProposalPacer, commands: usize) {
+    /// Runs a turn of `commands` commands, and replies to them.
+    async fn run_turn(pacer: &ProposalPacer, commands: usize) {
         queue_commands(pacer, commands);
         pacer.linger_for_expected_writes().await;
         pacer.record_dequeued(commands);
@@ -292,9 +292,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pacer_round_waits_for_clients_that_just_got_replies() {
+    async fn pacer_turn_waits_for_clients_that_just_got_replies() {
         let pacer = ProposalPacer::default();
-        run_round(&pacer, 20).await;
+        run_turn(&pacer, 20).await;
         queue_commands(&pacer, 1);
         let mut turn = Box::pin(pacer.linger_for_expected_writes());
         assert!(poll!(&mut turn).is_pending());
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pacer_merges_alternating_clients_into_one_round() {
+    async fn pacer_merges_alternating_clients_into_one_turn() {
         let pacer = ProposalPacer::default();
         // Ten have an entry, ten wait for the next.
         queue_commands(&pacer, 10);
@@ -324,7 +324,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pacer_stops_waiting_for_clients_that_did_not_return() {
         let pacer = ProposalPacer::default();
-        run_round(&pacer, 20).await;
+        run_turn(&pacer, 20).await;
         queue_commands(&pacer, 1);
         assert!(poll!(Box::pin(pacer.linger_for_expected_writes())).is_pending());
         pacer.linger_for_expected_writes().await;
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pacer_round_waits_at_most_half_the_entry_latency() {
+    async fn pacer_turn_waits_at_most_half_the_entry_latency() {
         for (took_ms, wait_ms) in [(4, 2), (2, 1), (800, 2)] {
             let pacer = ProposalPacer::default();
             queue_commands(&pacer, 20);
@@ -351,24 +351,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn further_replies_do_not_extend_a_waiting_pacer_round() {
+    async fn further_replies_do_not_extend_a_waiting_pacer_turn() {
         let pacer = ProposalPacer::default();
         queue_commands(&pacer, 1);
         pacer.expect_writes_after_replies(20, ENTRY);
         let mut turn = Box::pin(pacer.linger_for_expected_writes());
         for _ in 0..4 {
             assert!(poll!(&mut turn).is_pending());
-            tokio::time::advance(limits::ROUND_WAIT_MAX / 4).await;
+            tokio::time::advance(limits::TURN_WAIT_MAX / 4).await;
             pacer.expect_writes_after_replies(20, ENTRY);
         }
         assert!(poll!(&mut turn).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pacer_releases_a_command_after_the_round_deadline_at_once() {
+    async fn pacer_releases_a_command_after_the_turn_deadline_at_once() {
         let pacer = ProposalPacer::default();
-        run_round(&pacer, 20).await;
-        tokio::time::advance(limits::ROUND_WAIT_MAX).await;
+        run_turn(&pacer, 20).await;
+        tokio::time::advance(limits::TURN_WAIT_MAX).await;
         queue_commands(&pacer, 1);
         assert!(pacer.linger_for_expected_writes().now_or_never().is_some());
     }
@@ -376,7 +376,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pacer_releases_waiting_shards_together() {
         let pacer = ProposalPacer::default();
-        run_round(&pacer, 20).await;
+        run_turn(&pacer, 20).await;
         queue_commands(&pacer, 2);
         let (mut first, mut second) =
             (Box::pin(pacer.linger_for_expected_writes()), Box::pin(pacer.linger_for_expected_writes()));
@@ -391,15 +391,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pacer_releases_a_later_shard_at_the_earlier_shards_deadline() {
         let pacer = ProposalPacer::default();
-        run_round(&pacer, 20).await;
+        run_turn(&pacer, 20).await;
         queue_commands(&pacer, 2);
         let (mut first, mut second) =
             (Box::pin(pacer.linger_for_expected_writes()), Box::pin(pacer.linger_for_expected_writes()));
         assert!(poll!(&mut first).is_pending());
-        tokio::time::advance(limits::ROUND_WAIT_MAX / 2).await;
+        tokio::time::advance(limits::TURN_WAIT_MAX / 2).await;
         pacer.expect_writes_after_replies(20, ENTRY);
         assert!(poll!(&mut second).is_pending());
-        tokio::time::advance(limits::ROUND_WAIT_MAX / 2).await;
+        tokio::time::advance(limits::TURN_WAIT_MAX / 2).await;
         assert!(poll!(&mut second).is_pending(), "nobody has left yet");
         assert!(poll!(&mut first).is_ready());
         assert!(poll!(&mut second).is_ready());
@@ -419,19 +419,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn fast_entry_shortens_the_pacer_wait_set_by_a_slow_one() {
         let pacer = ProposalPacer::default();
-        run_round(&pacer, 20).await;
+        run_turn(&pacer, 20).await;
         queue_commands(&pacer, 1);
         let began = Instant::now();
         let turn = pacer.linger_for_expected_writes();
         let quick = async { pacer.expect_writes_after_replies(1, ENTRY / 8) };
         futures_util::join!(turn, quick);
-        assert!(began.elapsed() < limits::ROUND_WAIT_MAX, "{:?}", began.elapsed());
+        assert!(began.elapsed() < limits::TURN_WAIT_MAX, "{:?}", began.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn cancelled_shard_does_not_block_the_pacer_round() {
+    async fn cancelled_shard_does_not_block_the_pacer_turn() {
         let pacer = ProposalPacer::default();
-        run_round(&pacer, 20).await;
+        run_turn(&pacer, 20).await;
         queue_commands(&pacer, 2);
         let (mut gone, mut turn) =
             (Box::pin(pacer.linger_for_expected_writes()), Box::pin(pacer.linger_for_expected_writes()));

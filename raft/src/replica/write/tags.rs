@@ -23,7 +23,7 @@ impl TermTag {
     /// Whether a leader of `term` may propose the tagged write. If not, the write's sender may already have been told
     /// that it was not applied.
     pub(crate) fn is_valid(self, term: Option<LeaderTerm>, outcomes: &WriteOutcomes) -> bool {
-        Some(self.term) == term && !outcomes.is_fenced(self.tag.id)
+        Some(self.term) == term && !outcomes.is_revoked(self.tag.id)
     }
 }
 

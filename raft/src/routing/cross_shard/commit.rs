@@ -279,7 +279,7 @@ impl Coordinator<'_> {
         let tags: Vec<_> = tags.collect();
         let bytes = step.encoded_len() + tags.iter().map(Encode::encoded_len).sum::<usize>();
         let room = self.router.reserve_log(bytes, true).map_err(CommitFailure::Refused)?;
-        // Under the hold, a question about a tag either has fenced it, or is answered after this entry.
+        // Under the hold, a question about a tag either has revoked it, or is answered after this entry.
         let held = meta.hold(ENTRY_TIMEOUT, deadline).await.filter(|(hold, _)| hold.position.term == id.term);
         let (hold, content) = held.ok_or(CommitFailure::Aborted)?;
         let scheduled = content.state.cluster_map().scheduled_flush();

@@ -23,7 +23,7 @@ use crate::routing::request::ServeAttemptError;
 
 /// Longest wait for the clients of the last commit across shards to send their next requests. A commit costs several
 /// entries, so a fuller batch is worth a longer wait.
-const BATCH_WAIT_MAX: Duration = limits::ROUND_WAIT_MAX.saturating_mul(4);
+const BATCH_WAIT_MAX: Duration = limits::TURN_WAIT_MAX.saturating_mul(4);
 
 /// The requests across shards that wait for a batch while this node is the coordinator.
 #[derive(Debug)]

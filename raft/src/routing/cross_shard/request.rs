@@ -119,7 +119,7 @@ impl RequestRouter {
         let mut attempt = Arc::new(request.clone().with_script_time(ScriptTimeLimit::Brief));
         loop {
             // The shards would refuse to prepare, but could not say why.
-            meta.read_applied_state().state.check_restore_fence(request).map_err(RequestRefusal::Restore)?;
+            meta.read_applied_state().state.check_restore_cordon(request).map_err(RequestRefusal::Restore)?;
             match self.submit_to_coordinator(meta, (Arc::clone(&attempt), origin), plan, deadline).await? {
                 AttemptOutcome::Done(result) => return Ok(self.coordinators_response(meta, origin.tag, result)),
                 AttemptOutcome::Failed(error) => return Err(error),

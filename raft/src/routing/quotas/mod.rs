@@ -7,7 +7,7 @@
 //!
 //! 1. While a namespace is within its quota, no shard is given less than it was seen to use.
 //! 2. Unless a namespace's shares may overlap, a share is raised only by what other shards are known to have given up.
-//!    An excess that an edit or a late command causes is taken back by the next round.
+//!    An excess that an edit or a late command causes is taken back by the next pass.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +33,10 @@ mod division;
 pub mod requests;
 mod survey;
 
-const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+const PASS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a shard may take to report its use, or to log its shares: about a failover.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a write has to use its loan, before a round spreads what is free again.
+/// How long a write has to use its loan, before a pass spreads what is free again.
 const LOAN_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// Locked while this node moves shares.
@@ -86,13 +86,13 @@ impl RequestRouter {
     }
 
     /// Has shares follow use while this node leads shard 0. Never returns.
-    pub fn run_quota_rounds(&self) -> BoxFuture<'_, ()> {
+    pub fn run_quota_passes(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut tables = self.ctx.watch_routing_table();
             loop {
                 let has_quotas = tables.wait_for(|it| divides_by_use(it.cluster_map(), it.cluster_map().namespaces()));
                 has_quotas.await.map(drop).expect("the node keeps the sending end");
-                sleep(ROUND_INTERVAL).await;
+                sleep(PASS_INTERVAL).await;
                 if !self.replicas.get(ShardId::META).is_some_and(|meta| self.replicas.is_confirmed_leader(&meta)) {
                     continue;
                 }
@@ -101,9 +101,9 @@ impl RequestRouter {
                 let has_fresh_loans = turn.lent_at.is_some_and(|at| at.elapsed() < LOAN_TIME_MIN);
                 let survey = self.survey_all_quotas().await;
                 let changes: ShareChanges =
-                    (0..survey.table.list().len()).map(|it| survey.plan_round(it, has_fresh_loans)).collect();
+                    (0..survey.table.list().len()).map(|it| survey.plan_pass(it, has_fresh_loans)).collect();
                 if self.move_shares(&survey, &changes).await.is_none() {
-                    tracing::debug!("the shares of quotas are left to the next round");
+                    tracing::debug!("the shares of quotas are left to the next pass");
                 }
             }
         })

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::division::{Holding, exclusive_shares, overlapping_shares, resting_shares, sum};
 use super::requests::{QuotaLoan, QuotaLoanRequest};
 
-/// A round that raises no share is skipped, unless it lowers some shard's room by one part in this many.
+/// A pass that raises no share is skipped, unless it lowers some shard's room by one part in this many.
 const NOTABLE_CHANGE_DIVISOR: u64 = 8;
 
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl QuotaSurvey {
         }
     }
 
-    pub(super) fn plan_round(&self, index: usize, has_fresh_loans: bool) -> Option<Vec<u64>> {
+    pub(super) fn plan_pass(&self, index: usize, has_fresh_loans: bool) -> Option<Vec<u64>> {
         let (quota_bytes, holdings) = (self.divisible_bytes(index)?, self.holdings(index));
         let shares = self.shares_by_use(index, quota_bytes);
         let is_overdrawn = !self.has_overlapping_shares(index) && quota_bytes < sum(&holdings, Holding::claimed_bytes);

@@ -86,9 +86,9 @@ pub enum MetaCommand {
     ScheduleFlush(LogTime),
     /// Records that the flush scheduled for this time has run, or is cancelled. Ignored unless that flush is scheduled.
     EndFlush(LogTime),
-    /// Replaces the restore fence of any shard. Ignored unless its number is higher. Since 0.4, as is `ByRestore`.
-    RestoreFence(RestoreFence),
-    /// Runs `command`, which is not itself a `ByRestore`, if `attempt` holds the restore fence.
+    /// Replaces the restore cordon of any shard. Ignored unless its number is higher. Since 0.4, as is `ByRestore`.
+    RestoreCordon(RestoreCordon),
+    /// Runs `command`, which is not itself a `ByRestore`, if `attempt` holds the restore cordon.
     ByRestore {
         attempt: u64,
         command: Box<Self>,
@@ -160,30 +160,30 @@ pub struct Seal {
     pub epoch: SlotMapEpoch,
 }
 
-/// Keeps all writes but those of one restore, or of a replicator, out of a shard. Shard 0 sets the fence, and the others copy it.
+/// Keeps all writes but those of one restore, or of a replicator, out of a shard. Shard 0 sets the cordon, and the others copy it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RestoreFence {
-    /// Counts the fence's changes, so of two changes made from the same fence only one is applied. The writes of the
-    /// restore that holds the fence name this number as their *attempt*.
+pub struct RestoreCordon {
+    /// Counts the cordon's changes, so of two changes made from the same cordon only one is applied. The writes of the
+    /// restore that holds the cordon name this number as their *attempt*.
     pub number: u64,
-    /// `None`: the fence is down.
-    pub holder: Option<FenceHolder>,
+    /// `None`: the cordon is down.
+    pub holder: Option<CordonHolder>,
 }
 
-/// Who has raised a [`RestoreFence`].
+/// Who has raised a [`RestoreCordon`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FenceHolder {
+pub enum CordonHolder {
     /// A restore, with the odd number that its process has drawn.
     Restore(u64),
     /// A restore by release 0.3's command, whose requests name no attempt.
     UnnamedRestore,
-    /// `steadfast restore --abandon`, until it has lowered the fence.
+    /// `steadfast restore --abandon`, until it has lowered the cordon.
     Abandonment,
     /// The cluster follows another store.
     Replicator,
 }
 
-impl FenceHolder {
+impl CordonHolder {
     /// Returns the holder for a restore that has drawn any number.
     pub fn of_restore(drawn: u64) -> Self {
         Self::from_number(drawn | 1)
@@ -209,7 +209,7 @@ impl FenceHolder {
     }
 }
 
-/// Why the fence that guards the restore of a backup refuses a write.
+/// Why the cordon that guards the restore of a backup refuses a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreRefusal {
     #[error(
@@ -234,9 +234,9 @@ impl From<RestoreRefusal> for Failure {
     }
 }
 
-impl RestoreFence {
+impl RestoreCordon {
     #[must_use]
-    pub fn next(self, holder: Option<FenceHolder>) -> Self {
+    pub fn next(self, holder: Option<CordonHolder>) -> Self {
         Self { number: self.number + 1, holder }
     }
 
@@ -245,7 +245,7 @@ impl RestoreFence {
     }
 
     pub fn is_following(self) -> bool {
-        self.holder == Some(FenceHolder::Replicator)
+        self.holder == Some(CordonHolder::Replicator)
     }
 
     pub fn is_restoring(self) -> bool {

@@ -19,7 +19,7 @@ pub struct RequestModifiers {
     pub is_sequential: bool,
     /// Only in the writes that replace a script: the record of that script's request.
     pub record: Option<IdempotencyRecord>,
-    /// Set in a write of a restore, which is refused unless this attempt holds the [fence](super::meta::RestoreFence).
+    /// Set in a write of a restore, which is refused unless this attempt holds the [fence](super::meta::RestoreCordon).
     /// Since 0.4.
     pub restore_attempt: Option<u64>,
     /// Set in a share of a direct commit, which has no other modifiers. Since 0.4.

@@ -4,7 +4,7 @@
 //! | Numbers | Of | In the shard of | Until |
 //! |---|---|---|---|
 //! | from 0 | a replicator | the sessions | the following ends |
-//! | from `0x4000` | a whole restore, one for each slot | that slot | the fence changes |
+//! | from `0x4000` | a whole restore, one for each slot | that slot | the cordon changes |
 //! | from `0x8000` | a promotion or a handover, and what restores are about | the sessions | they are replaced |
 //! | from `0xc000` | partial restores | the sessions | they are replaced |
 
@@ -76,8 +76,8 @@ impl Keyspace {
         if is_new { Ok(()) } else { Err(DecodeError::OutOfBounds { what: "checkpoint" }) }
     }
 
-    /// Removes the checkpoints of whoever has held the fence, which refuses their late requests from now on.
-    pub(crate) fn remove_fenced_checkpoints(&mut self) {
+    /// Removes the checkpoints of whoever has held the cordon, which refuses their late requests from now on.
+    pub(crate) fn remove_cordon_holders_checkpoints(&mut self) {
         // A replica of release 0.4 keeps none.
         let count = if self.release < ReleaseVersion::V0_5 {
             self.checkpoints.len()

@@ -33,7 +33,7 @@ impl Keyspace {
 
     pub(crate) fn set_following(&mut self, is_following: bool) {
         if self.is_following() && !is_following {
-            self.remove_fenced_checkpoints();
+            self.remove_cordon_holders_checkpoints();
         }
         self.following = if is_following { Following::Idle } else { Following::Off };
     }

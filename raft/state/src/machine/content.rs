@@ -193,7 +193,7 @@ impl ShardStateMachine {
             || 0 < keyspace.probe_counter;
         if meta.needs_version_11() && ReleaseVersion::V0_6 <= reader {
             CONTENT_VERSION
-        } else if 0 < meta.restore_fence().number || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release()) {
+        } else if 0 < meta.restore_cordon().number || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release()) {
             CONTENT_VERSION_RESHARDS
         } else if has_tables || meta.needs_version_9() {
             CONTENT_VERSION_SESSIONS
@@ -550,7 +550,7 @@ impl SnapshotStateLoader {
             (state.seal, state.keyspace.idempotency.inherited) = input.read()?;
             state.restore_direct_commits(input.read()?);
             self.checkpoints_left = input.read()?;
-            state.heed_fence();
+            state.heed_cordon();
         }
         (self.version, self.state, self.keys_left) = (version, state, Some(keys));
         let taken = self.buffer.len() - input.len();

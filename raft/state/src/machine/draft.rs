@@ -62,7 +62,7 @@ impl ChildDraft {
             seal: None,
             copies: Arc::default(),
         };
-        child.heed_fence();
+        child.heed_cordon();
         Some(child)
     }
 }

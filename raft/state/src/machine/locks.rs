@@ -86,7 +86,7 @@ impl ShardStateMachine {
             | LogCommand::Meta(
                 MetaCommand::Namespaces(_)
                 | MetaCommand::RaiseRevision(_)
-                | MetaCommand::RestoreFence(_)
+                | MetaCommand::RestoreCordon(_)
                 | MetaCommand::AlignedSeal { .. }
                 | MetaCommand::Seal(_),
             ) => self.has_locks(),

@@ -80,7 +80,7 @@ pub struct ShardStateMachine {
     /// Ascending, non-empty, non-adjacent ranges.
     slots: Arc<[RangeInclusive<Slot>]>,
     epoch: SlotMapEpoch,
-    /// The cluster map. Outside the meta shard it has only namespaces and the restore fence.
+    /// The cluster map. Outside the meta shard it has only namespaces and the restore cordon.
     meta: Arc<ClusterMap>,
     uploads: StagedUploads,
     two_phase: TwoPhaseState,
@@ -198,7 +198,7 @@ impl ShardStateMachine {
         if unlocks_slots {
             self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
         }
-        if let Some(eviction) = entry.eviction.as_ref().filter(|_| !self.restore_fence().is_up()) {
+        if let Some(eviction) = entry.eviction.as_ref().filter(|_| !self.restore_cordon().is_up()) {
             self.keyspace.record_accesses_and_evict(eviction, before, &mut changes);
         }
         ApplyOutcome { replies, changes }
@@ -312,7 +312,7 @@ impl ShardStateMachine {
         self.epoch
     }
 
-    /// Returns the cluster map. Outside shard 0 it has only namespaces and the fence that blocks writes in a restore.
+    /// Returns the cluster map. Outside shard 0 it has only namespaces and the cordon that blocks writes in a restore.
     pub fn cluster_map(&self) -> &Arc<ClusterMap> {
         &self.meta
     }
@@ -460,7 +460,7 @@ impl ShardStateMachine {
 
     /// Returns the reply to a request that must not run: its idempotency key is known, or a backup is being restored.
     fn replay_or_refuse(&self, request: &WriteRequest) -> Option<LogCommandReply> {
-        let refusal = || self.check_restore_fence(request).err().map(LogCommandResult::Restore);
+        let refusal = || self.check_restore_cordon(request).err().map(LogCommandResult::Restore);
         self.replay(request).or_else(|| Some(self.reply_with(refusal()?)))
     }
 
@@ -558,9 +558,9 @@ impl ShardStateMachine {
         if changed {
             let now = self.now();
             Arc::make_mut(&mut self.meta).apply(command, now);
-            self.heed_fence();
-            if matches!(command, MetaCommand::RestoreFence(fence) if !fence.is_following()) {
-                self.keyspace.remove_fenced_checkpoints();
+            self.heed_cordon();
+            if matches!(command, MetaCommand::RestoreCordon(cordon) if !cordon.is_following()) {
+                self.keyspace.remove_cordon_holders_checkpoints();
             }
             if let MetaCommand::Namespaces(namespaces) | MetaCommand::QuotaShares(namespaces) = command {
                 self.keyspace.set_namespaces(Arc::clone(namespaces));

@@ -1,34 +1,34 @@
-//! What a shard refuses while the [fence](RestoreFence) of a restore is up: the writes of clients, of other restores and
+//! What a shard refuses while the [cordon](RestoreCordon) of a restore is up: the writes of clients, of other restores and
 //! of commits across shards, and in shard 0 the settings that the restore will replace. It evicts nothing meanwhile.
 //!
-//! A [replicator](crate::keyspace::following) has the same fence, but its writes may cross shards, and settings stay open.
+//! A [replicator](crate::keyspace::following) has the same cordon, but its writes may cross shards, and settings stay open.
 
 use std::sync::Arc;
 
 use super::ShardStateMachine;
 use crate::entry::call::RedisCall;
-use crate::entry::meta::{MetaCommand, RestoreFence, RestoreRefusal};
+use crate::entry::meta::{MetaCommand, RestoreCordon, RestoreRefusal};
 use crate::entry::request::{KeyCommand, WriteRequest};
 
 impl ShardStateMachine {
-    pub fn restore_fence(&self) -> RestoreFence {
-        self.meta.restore_fence()
+    pub fn restore_cordon(&self) -> RestoreCordon {
+        self.meta.restore_cordon()
     }
 
-    /// Copies the fence that blocks writes during a restore from shard 0 of a recovered cluster, which may have been
+    /// Copies the cordon that blocks writes during a restore from shard 0 of a recovered cluster, which may have been
     /// read at another moment than this shard.
-    pub fn copy_restore_fence(&mut self, meta: &Self) {
-        Arc::make_mut(&mut self.meta).restore_fence = meta.restore_fence();
-        self.heed_fence();
+    pub fn copy_restore_cordon(&mut self, meta: &Self) {
+        Arc::make_mut(&mut self.meta).restore_cordon = meta.restore_cordon();
+        self.heed_cordon();
     }
 
-    /// Tells the keyspace whether the fence is a replicator's.
-    pub(super) fn heed_fence(&mut self) {
-        self.keyspace.set_following(self.restore_fence().is_following());
+    /// Tells the keyspace whether the cordon is a replicator's.
+    pub(super) fn heed_cordon(&mut self) {
+        self.keyspace.set_following(self.restore_cordon().is_following());
     }
 
-    pub fn check_restore_fence(&self, request: &WriteRequest) -> Result<(), RestoreRefusal> {
-        match self.restore_fence().admit(request.modifiers().restore_attempt) {
+    pub fn check_restore_cordon(&self, request: &WriteRequest) -> Result<(), RestoreRefusal> {
+        match self.restore_cordon().admit(request.modifiers().restore_attempt) {
             Err(RestoreRefusal::InProgress | RestoreRefusal::Following)
                 if !request.all_commands().any(changes_data) =>
             {
@@ -41,7 +41,7 @@ impl ShardStateMachine {
     /// Returns the command to apply, which for `ByRestore` is the inner one, unless a backup's restore blocks it.
     pub(super) fn admit_meta_command<'a>(&self, command: &'a MetaCommand) -> Result<&'a MetaCommand, RestoreRefusal> {
         if let MetaCommand::ByRestore { attempt, command } = command {
-            return self.restore_fence().admit(Some(*attempt)).map(|()| &**command);
+            return self.restore_cordon().admit(Some(*attempt)).map(|()| &**command);
         }
         let is_setting = matches!(
             command,
@@ -51,11 +51,11 @@ impl ShardStateMachine {
                 | MetaCommand::SetEvictionPolicy(_)
                 | MetaCommand::SetNotifyFlags(_)
         );
-        let is_fenced = is_setting && self.restore_fence().is_restoring()
+        let is_cordoned_off = is_setting && self.restore_cordon().is_restoring()
             || matches!(command, MetaCommand::ScheduleFlush(_) | MetaCommand::Restore(_));
         // A data shard only gets copies of what shard 0 has admitted.
-        if is_fenced && !self.meta.shards().is_empty() {
-            self.restore_fence().admit(None)?;
+        if is_cordoned_off && !self.meta.shards().is_empty() {
+            self.restore_cordon().admit(None)?;
         }
         Ok(command)
     }

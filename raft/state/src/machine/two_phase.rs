@@ -96,7 +96,7 @@ impl ShardStateMachine {
             TwoPhaseStep::Prepare { part, writes } => {
                 let is_as_found = self.revision() == part.revision_before && self.keyspace.release() <= part.release;
                 let is_valid = !self.has_locks()
-                    && !self.restore_fence().is_restoring()
+                    && !self.restore_cordon().is_restoring()
                     && self.two_phase.last_id < part.id
                     && is_as_found;
                 if is_valid {

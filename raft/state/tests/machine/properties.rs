@@ -284,7 +284,7 @@ impl ReferenceStateModel {
             | MetaCommand::Mark(_)
             | MetaCommand::IncrementalMark(_)
             | MetaCommand::Followed(_)
-            | MetaCommand::RestoreFence(_)
+            | MetaCommand::RestoreCordon(_)
             | MetaCommand::ByRestore { .. }
             | MetaCommand::Decide { .. } => unreachable!("scripts say what these do"),
             MetaCommand::Announce { node, addresses } => {

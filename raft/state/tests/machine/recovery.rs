@@ -8,7 +8,7 @@ use steadfast_state::commands::following::SortKeyRange;
 use steadfast_state::commands::following::patch::calls_that_store;
 use steadfast_state::commands::validate_call_within;
 use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::meta::{FenceHolder, Mark, MetaCommand, RestoreFence, RestoreRecord};
+use steadfast_state::entry::meta::{CordonHolder, Mark, MetaCommand, RestoreCordon, RestoreRecord};
 use steadfast_state::entry::modifiers::RequestModifiers;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
@@ -23,8 +23,8 @@ use super::codec::unhex;
 #[test]
 fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
     let (mut state, record) = (ShardStateMachine::default(), RestoreRecord { backup: 7, is_complete: true });
-    let fence = RestoreFence { number: 2, holder: Some(FenceHolder::Restore(3)) };
-    let held_by = |holder| MetaCommand::RestoreFence(RestoreFence { holder: Some(holder), ..fence });
+    let cordon = RestoreCordon { number: 2, holder: Some(CordonHolder::Restore(3)) };
+    let held_by = |holder| MetaCommand::RestoreCordon(RestoreCordon { holder: Some(holder), ..cordon });
     for (command, hex) in [
         (MetaCommand::BackupStored(LogTime(9)), "0d 0000000000000009"),
         (MetaCommand::BackupStored(LogTime(8)), "0d 0000000000000008"),
@@ -33,10 +33,10 @@ fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
         (MetaCommand::RaiseRevision(Revision(4)), "0f 0000000000000004"),
         (MetaCommand::CompareStates, "10"),
         (MetaCommand::IncrementalMark(Mark { id: 2, previous: Some(1) }), "19 0000000000000002 01 0000000000000001"),
-        (MetaCommand::RestoreFence(fence), "14 0000000000000002 01 0000000000000003"),
-        (held_by(FenceHolder::UnnamedRestore), "14 0000000000000002 01 0000000000000000"),
-        (held_by(FenceHolder::Replicator), "14 0000000000000002 01 0000000000000002"),
-        (held_by(FenceHolder::Abandonment), "14 0000000000000002 01 ffffffffffffffff"),
+        (MetaCommand::RestoreCordon(cordon), "14 0000000000000002 01 0000000000000003"),
+        (held_by(CordonHolder::UnnamedRestore), "14 0000000000000002 01 0000000000000000"),
+        (held_by(CordonHolder::Replicator), "14 0000000000000002 01 0000000000000002"),
+        (held_by(CordonHolder::Abandonment), "14 0000000000000002 01 ffffffffffffffff"),
         (MetaCommand::ByRestore { attempt: 2, command: MetaCommand::CompareStates.into() }, "15 0000000000000002 10"),
     ] {
         assert_eq!((command.to_bytes(), MetaCommand::from_bytes(unhex(hex))), (unhex(hex), Ok(command.clone())));
@@ -48,7 +48,7 @@ fn commands_of_backups_match_golden_bytes_and_outlast_a_snapshot() {
     let loaded = loader.finish().expect("it is whole");
     let map = loaded.cluster_map();
     assert_eq!((loaded.revision(), map.last_backup_at(), map.restore()), (Revision(5), Some(LogTime(9)), Some(record)));
-    assert_eq!(map.restore_fence(), fence);
+    assert_eq!(map.restore_cordon(), cordon);
     assert!(MetaCommand::from_bytes(unhex("15 0000000000000002 15 0000000000000002 10")).is_err());
 }
 
@@ -105,8 +105,8 @@ fn scheduled_flush_matches_golden_bytes_and_lasts_until_it_ends_or_a_restore_beg
         (MetaCommand::EndFlush(LogTime(9)), Some("13 0000000000000009"), Some(8)),
         (MetaCommand::EndFlush(LogTime(8)), None, None),
         (MetaCommand::ScheduleFlush(LogTime(7)), None, Some(7)),
-        (MetaCommand::RestoreFence(RestoreFence { number: 1, holder: Some(FenceHolder::Restore(1)) }), None, None),
-        (MetaCommand::RestoreFence(RestoreFence { number: 2, holder: None }), None, Some(7)),
+        (MetaCommand::RestoreCordon(RestoreCordon { number: 1, holder: Some(CordonHolder::Restore(1)) }), None, None),
+        (MetaCommand::RestoreCordon(RestoreCordon { number: 2, holder: None }), None, Some(7)),
         (MetaCommand::Restore(RestoreRecord { backup: 0, is_complete: true }), None, Some(7)),
         (MetaCommand::Restore(record), None, None),
     ] {

@@ -64,6 +64,7 @@ fn a_walk_in_steps_moves_each_block_once_and_leaves_an_equal_state() {
     let (before, blocks) = (snapshot_round_trip(&state), walk(&mut state, false));
     let addresses: BTreeSet<_> = blocks.iter().map(|it| it.address).collect();
     assert!(6_000 < addresses.len(), "{}", addresses.len());
+    // See exceptions.toml: shared-separators.
     assert!(
         blocks.len() - addresses.len() < 60,
         "only some separators are shared, not {}",

@@ -222,11 +222,11 @@ impl MemcachedSession {
             let node = &self.login.node;
             let consistency = ReadConsistency::Linearizable;
             let sender = RespShardBatchExecutor { client, node, consistency, tracking: None };
-            let in_flight = self.pipeline.reserve_round(sender, wire).await?;
-            let round = self.pipeline.execute_round(&self.port, sender, &mut wire.memory).await;
+            let in_flight = self.pipeline.reserve_wave(sender, wire).await?;
+            let wave = self.pipeline.execute_wave(&self.port, sender, &mut wire.memory).await;
             drop(in_flight);
             self.respond_to_executed(wire).await;
-            self.pipeline.make_room_after_round(round, wire).await?;
+            self.pipeline.make_room_after_wave(wave, wire).await?;
         }
         recycle_list(&mut self.recaching_keys);
         self.quiet_batch = None;

@@ -198,7 +198,7 @@ impl RedisSession {
                 wire.shutdown_and_discard_input().await;
                 return Err(RedisClientDisconnected);
             }
-            let round = async {
+            let keep_alive = async {
                 self.kept_sessions.keep_alive(&self.login.node, self.port.deadline()).await;
                 sleep(limits::SESSION_TTL_MIN / 4).await;
             };
@@ -207,7 +207,7 @@ impl RedisSession {
                 gone = wire.wait_for_disconnect() => return Err(gone),
                 () = self.client.wait_for_close() => return Err(RedisClientDisconnected),
                 () = self.port.pause.wait_for_end(is_write) => break,
-                () = round => {}
+                () = keep_alive => {}
             }
         }
         self.log_out_if_revoked();
@@ -323,15 +323,15 @@ impl RedisSession {
             }
             let sender =
                 RespShardBatchExecutor { client: &self.client, node: self.node_for_calls(), consistency, tracking };
-            let in_flight = pipeline.reserve_round(sender, wire).await?;
-            let round = {
-                let round = pin!(pipeline.execute_round(&self.port, sender, &mut wire.memory));
-                push_while(self.tracking.receiver(self.protocol), round, &mut wire.replies, &mut wire.stream).await
+            let in_flight = pipeline.reserve_wave(sender, wire).await?;
+            let wave = {
+                let wave = pin!(pipeline.execute_wave(&self.port, sender, &mut wire.memory));
+                push_while(self.tracking.receiver(self.protocol), wave, &mut wire.replies, &mut wire.stream).await
             };
             drop(in_flight);
             wire.has_written |= pipeline.has_written();
             pipeline.write_replies(&mut wire.replies, self.protocol);
-            pipeline.make_room_after_round(round, wire).await?;
+            pipeline.make_room_after_wave(wave, wire).await?;
         }
         pipeline.write_replies(&mut wire.replies, self.protocol);
         Ok(())

@@ -99,7 +99,7 @@ mod rdb;
 mod recycle;
 mod redirection;
 mod reply;
-mod round;
+
 pub(crate) mod script_calls;
 mod sentinel;
 mod session;
@@ -110,6 +110,7 @@ mod subscriptions;
 mod tracking;
 mod traffic;
 mod transaction;
+mod wave;
 mod wire;
 
 const TLS_REQUIRED_ERROR: &[u8] =

@@ -1,8 +1,8 @@
-//! Pipelined commands are executed in [rounds](super::round) of [`ShardBatch`]es, so that they take effect in the order
+//! Pipelined commands are executed in [waves](super::wave) of [`ShardBatch`]es, so that they take effect in the order
 //! sent (decision 23).
 //!
 //! ```text
-//!   GET a | SET b 1 | GET b | SET a 2 | GET a      round 1: GET a      2: SET b, GET b, SET a      3: GET a
+//!   GET a | SET b 1 | GET b | SET a 2 | GET a      wave 1: GET a      2: SET b, GET b, SET a      3: GET a
 //! ```
 //!
 //! Each command has its own reply. If a shard is unavailable, the commands for the others still run. After a write of
@@ -41,8 +41,8 @@ use super::clients::RedisClientDisconnected;
 use super::port::RedisPortState;
 use super::recycle::{recycle_calls, recycle_list};
 use super::reply::{ReplyBuffer, RespVersion, read_error_reply};
-use super::round::RoundPlanner;
 use super::split::{CrossSlotReplyMerge, CrossSlotSplitCommand};
+use super::wave::WavePlanner;
 use super::wire::BufferedRedisConnection;
 use crate::listener::{MemoryReservation, SMALL_BYTES};
 
@@ -63,18 +63,18 @@ pub(crate) struct CommandPipeline {
     /// Results by position, until they are sent.
     results: Vec<Option<RedisReply>>,
     replies: VecDeque<PipelinedReplyShape>,
-    /// Holds calls while they run. Empty between rounds.
+    /// Holds calls while they run. Empty between waves.
     pub(super) lent_calls: ClientCalls,
     /// The bytes of `results`.
     buffered_reply_bytes: usize,
-    /// Most commands per round: few when reply memory is short.
-    round_commands_max: usize,
+    /// Most commands per wave: few when reply memory is short.
+    wave_commands_max: usize,
     /// Most commands per batch of writes: few after one exceeded a limit.
     writes_max: usize,
     /// Whether a batch is split to borrow quota: not once a lone write has found no room, since a full namespace would
     /// take commits for each command.
     splits_for_quota: bool,
-    /// Whether the next round may log [outer reads](super::batch). `None`: not any more, since a batch was refused.
+    /// Whether the next wave may log [outer reads](super::batch). `None`: not any more, since a batch was refused.
     takes_outer_reads: Option<bool>,
     /// Whether a write was or may have been applied.
     has_written: bool,
@@ -117,7 +117,7 @@ impl Default for CommandPipeline {
             replies: VecDeque::new(),
             lent_calls: ClientCalls::default(),
             buffered_reply_bytes: 0,
-            round_commands_max: usize::MAX,
+            wave_commands_max: usize::MAX,
             writes_max: limits::BATCH_CALLS_MAX,
             splits_for_quota: true,
             takes_outer_reads: Some(false),
@@ -225,9 +225,9 @@ impl CommandPipeline {
         self.buffered_reply_bytes
     }
 
-    /// Waits for memory for the replies of the next round: the commands that run together. The reservation must be
-    /// dropped once the round has run.
-    pub(crate) async fn reserve_round(
+    /// Waits for memory for the replies of the next wave: the commands that run together. The reservation must be
+    /// dropped once the wave has run.
+    pub(crate) async fn reserve_wave(
         &mut self,
         sender: RespShardBatchExecutor<'_>,
         wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
@@ -243,7 +243,7 @@ impl CommandPipeline {
             && wire.memory.try_grow_in_flight_reply_bytes(&mut in_flight, || self.reply_bound_from(0));
         self.takes_outer_reads = self.takes_outer_reads.map(|_| takes_outer_reads);
         if wire.memory.is_shared_reply_pool_overdrawn()
-            && let Some(bytes) = self.cap_round_at_large_reply()
+            && let Some(bytes) = self.cap_wave_at_large_reply()
         {
             drop(in_flight);
             wire.memory.reserve_replies(self.buffered_reply_bytes + bytes).await?;
@@ -254,12 +254,12 @@ impl CommandPipeline {
 
     /// If the commands that just ran found no memory for their replies, sends the earlier replies, and waits for
     /// memory.
-    pub(crate) async fn make_room_after_round(
+    pub(crate) async fn make_room_after_wave(
         &self,
-        round: Result<(), ReplyBudgetExhausted>,
+        wave: Result<(), ReplyBudgetExhausted>,
         wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
-        let Err(ReplyBudgetExhausted(bytes)) = round else { return Ok(()) };
+        let Err(ReplyBudgetExhausted(bytes)) = wave else { return Ok(()) };
         wire.send_replies(self.buffered_reply_bytes).await?;
         wire.memory.reserve_replies(self.buffered_reply_bytes + bytes).await
     }
@@ -272,15 +272,15 @@ impl CommandPipeline {
     /// Limits which commands run together next, while the memory for replies is overdrawn. A reply from the Raft log
     /// cannot be dropped, so a command whose reply may be large does not run with writes. Returns the bytes to reserve
     /// if such a command is next.
-    fn cap_round_at_large_reply(&mut self) -> Option<usize> {
+    fn cap_wave_at_large_reply(&mut self) -> Option<usize> {
         let first_write = self.waiting.iter().position(|command| command.summary.is_write)?;
         let long = self.waiting[first_write..].iter().position(|it| 0 < it.reply_bytes_max())?;
-        self.round_commands_max = self.round_commands_max.min((first_write + long).max(1));
-        (self.round_commands_max == 1 && 0 < self.waiting[0].reply_bytes_max()).then_some(limits::REPLY_BYTES_MAX)
+        self.wave_commands_max = self.wave_commands_max.min((first_write + long).max(1));
+        (self.wave_commands_max == 1 && 0 < self.waiting[0].reply_bytes_max()).then_some(limits::REPLY_BYTES_MAX)
     }
 
     /// Executes the commands that can run now.
-    pub(crate) async fn execute_round(
+    pub(crate) async fn execute_wave(
         &mut self,
         port: &RedisPortState,
         sender: RespShardBatchExecutor<'_>,
@@ -347,7 +347,7 @@ impl CommandPipeline {
 
     /// Takes the commands that run together next, in batches.
     fn next_batches(&mut self, port: &RedisPortState) -> Vec<ShardBatch> {
-        let is_first_round = self.waiting.len() == self.results.len();
+        let is_first_wave = self.waiting.len() == self.results.len();
         let takes_reads = port.node.commands().exceeding_limit_aborts_txn();
         let takes_outer_reads = takes_reads && self.takes_outer_reads == Some(true);
         let bounds = WriteBatchLimits { commands_max: self.writes_max, takes_reads, takes_outer_reads };
@@ -357,15 +357,15 @@ impl CommandPipeline {
             self.large_read_at.map_or(self.waiting.len(), |at| self.waiting.partition_point(|it| it.position < at));
         let place = port.node.commands().call_placement_fn();
         let can_cross = port.node.commands().can_cross_shards();
-        let planner = RoundPlanner {
+        let planner = WavePlanner {
             place: |command: &PipelinedCall| command.placement(&place),
-            // Beside release 0.2 no batch can cross shards, and a round for each command would outlast clients' timeouts.
+            // Beside release 0.2 no batch can cross shards, and a wave for each command would outlast clients' timeouts.
             order: if can_cross && !Mutant::PipelineReordered.is_enabled() { port.order } else { PipelineOrder::Shard },
             scripts_cross: can_cross,
             may_gather: can_cross && self.may_gather,
             takes_outer_reads,
         };
-        let placements = planner.destinations(&self.waiting[..self.round_commands_max.min(ready)]);
+        let placements = planner.destinations(&self.waiting[..self.wave_commands_max.min(ready)]);
         for (command, placement) in self.waiting.drain(..placements.len()).zip(placements) {
             let at = batches.binary_search_by_key(&placement, |batch| batch.placement).unwrap_or_else(|at| {
                 batches.insert(at, ShardBatch::new(placement));
@@ -377,7 +377,7 @@ impl CommandPipeline {
         // Reads are much quicker than writes. If writes follow them, let those of all shards share one wait for the
         // disk.
         let has_writes_later = later.iter().any(|command| command.summary.is_write);
-        if is_first_round && has_writes_later && !batches.iter().all(ShardBatch::has_writes) {
+        if is_first_wave && has_writes_later && !batches.iter().all(ShardBatch::has_writes) {
             later.extend(batches.extract_if(.., |batch| batch.has_writes()).flat_map(|it| it.commands));
         }
         self.requeue(later);
@@ -427,9 +427,9 @@ impl CommandPipeline {
         let outputs = || found.iter().flat_map(|(_, outputs)| outputs);
         let bytes = self.buffered_reply_bytes + outputs().map(RedisReply::approx_bytes).sum::<usize>();
         let has_room = held.reserve_replies_or_overdraw(bytes) || found.is_empty();
-        if has_room || self.round_commands_max == 1 {
+        if has_room || self.wave_commands_max == 1 {
             // At width 1, the memory was reserved first.
-            self.round_commands_max = self.round_commands_max.saturating_mul(2);
+            self.wave_commands_max = self.wave_commands_max.saturating_mul(2);
             for (batch, outputs) in found {
                 self.store_replies_and_requeue_rest(batch, outputs);
             }
@@ -440,7 +440,7 @@ impl CommandPipeline {
             outputs.first().map(|output| (batch.commands[0].position, output.approx_bytes()))
         };
         let (_, first_bytes) = found.iter().filter_map(first).min().unwrap_or_default();
-        self.round_commands_max = 1;
+        self.wave_commands_max = 1;
         self.requeue(found.into_iter().flat_map(|(batch, _)| batch.commands).collect());
         held.reserve_replies_or_overdraw(self.buffered_reply_bytes);
         Err(ReplyBudgetExhausted(first_bytes))

@@ -11,6 +11,7 @@ use super::http::ROUTES;
 use crate::script::{CLUSTER, SETTINGS, Script};
 
 const SEEDS_MAX: u64 = 1_500;
+// See exceptions.toml: settings-never-drawn.
 /// What is never drawn, by its beginning.
 const EXEMPT: [&str; 25] = [
     // The audit sends these when it restores a backup.

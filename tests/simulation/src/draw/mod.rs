@@ -254,6 +254,7 @@ impl Draw {
         let is_about_all =
             has(&["DBSIZE", "FLUSHALL", "FLUSHDB", "SCAN", "RANDOMKEY", "SWAPDB"]) || text.contains("KEYS *");
         let has_script = text.contains("EVAL") || text.contains("FCALL");
+        // See exceptions.toml: requests-beyond-the-model.
         let faults = [
             changes_db && (text.contains(OTHER_DATABASE_KEY) || is_app && self.confines_users()),
             has(&["SELECT"]) && (text.contains("$revision") || self.client.has("tracking")),

@@ -138,6 +138,7 @@ impl Draw {
         let reads = ["DBSIZE", "DBSIZE", "KEYS *", "SCAN 0 MATCH * COUNT 1000", "SCAN 0 TYPE string", "RANDOMKEY"];
         let flushes = ["FLUSHDB", "FLUSHDB ASYNC", "FLUSHDB SYNC", "FLUSHALL", "FLUSHALL ASYNC", "FLUSHALL SYNC"];
         // A swap is refused beside ephemeral keys, a namespace or a full shard, which the model cannot tell.
+        // See exceptions.toml: swaps-that-may-be-refused.
         let may_swap = !(self.has_sessions() || self.has_namespace() || self.has_memory_max());
         if may_swap && self.uses("swaps", 30) {
             return "SWAPDB 0 1".to_owned();
@@ -364,6 +365,7 @@ impl Draw {
             ("start", "XAUTOCLAIM") | ("cursor" | "place", _) => &["0"],
             ("start", _) if spec.category == AclCategory::Stream => &["-", "-", "1-1"],
             ("end", _) if spec.category == AclCategory::Stream => &["+", "+", "1-1"],
+            // See exceptions.toml: claims-by-idle-time.
             // The model cannot tell which entries have been idle longest, so a count must not choose among them.
             ("min-idle-time", "XREADGROUP") if all.contains(&"COUNT") => &["1000000000"],
             ("min-idle-time", _) => &["0", "0", "1000000000"],

@@ -171,6 +171,7 @@ impl<'a> Translator<'a> {
         };
         let is_routed = self.client.options.has("cluster_port") || self.text.contains("Steadfast-Route");
         let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
+        // See exceptions.toml: refusals-without-a-cause.
         let (fate, is_excused) = match text.split(' ').next().unwrap_or_default() {
             // A command that runs slot by slot may find room for only some of its keys.
             "UNKNOWN" if self.rules.splits_multi_key && self.rules.has_limits && has(&["written: OOM"]) => {

@@ -27,10 +27,12 @@ use crate::tools::site::Site;
 mod copies;
 mod load;
 
+// See exceptions.toml: progress-of-eight-seeds.
 const FIXED_SEEDS: u64 = 8;
 const SECOND: Duration = Duration::from_secs(1);
 /// The longest that a client of a healthy node may wait.
 const WAIT_MAX: Duration = Duration::from_secs(3);
+// See exceptions.toml: stall-among-slow-disks.
 /// How long it takes to tell a stalled disk from a slow one.
 const STALL_TIME: Duration = Duration::from_secs(5);
 /// How long a cluster may take to settle beside a fault.
@@ -179,6 +181,7 @@ impl LoadedCluster {
     fn check_is_ready(&self, machine: usize, node: &Node) {
         let why = node.status().why_not_ready();
         // A look may fall into the milliseconds of a leader's transfer.
+        // See exceptions.toml: unready-for-one-look.
         let looked_at = Instant::now();
         let before = why.as_ref().and_then(|_| self.unready_at.lock().insert(machine, looked_at));
         self.check(before.is_none_or(|at| LOOK_INTERVAL * 2 <= looked_at - at), || {

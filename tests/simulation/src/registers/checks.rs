@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::client::{LATE, SimKeyNames};
 use super::history::{HistoryPosition, HistoryRecord, SimCondition, SimOutcome, SimReadFreshness, SimRequest};
 
+// See exceptions.toml: life-of-a-key.
 /// Allowed TTL error beyond decision 5's one part in twenty, in milliseconds: a tick, plus the time for exchanges and
 /// leader changes.
 const LIFE_SLACK_MS: u64 = 150;

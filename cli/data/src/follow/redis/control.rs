@@ -1,8 +1,8 @@
 //! What a cut-over does to the servers of its source.
 //!
-//! A server is *fenced* by wanting more replicas than it has, which lasts. The number tells for which cluster. A *pause*
-//! only spares clients that error while they are being moved. It is a short lease, so it
-//! ends by itself if this process does.
+//! A *write ban* makes a server want more replicas than it has, and lasts. The number tells for which cluster it was set.
+//! A *pause* only spares clients that error while they are being moved. It is a short lease, so it ends by itself if
+//! this process does.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and these threads may block")]
 
@@ -16,10 +16,10 @@ use steadfast_client::api::units::duration_to_ms;
 
 use super::source::{Info, ask, connect, field_of, text_of};
 
-pub(super) const FENCE_SETTING: &str = "min-replicas-to-write";
-/// The lowest fence. Release 0.4 always set this one, which so says nothing of its cluster.
-pub(super) const UNNAMED_FENCE: u32 = 1_000_000;
-/// How to end a move if the source cannot be fenced or paused.
+pub(super) const WRITE_BAN_SETTING: &str = "min-replicas-to-write";
+/// The lowest number that is a write ban. Release 0.4 set it for every cluster, so it names none.
+pub(super) const UNNAMED_WRITE_BAN: u32 = 1_000_000;
+/// How to end a move if the source's writes cannot be banned or paused.
 pub(super) const WITHOUT_CUT_OVER: &str = "stop the writers yourself, and run `steadfast cluster promote --force`";
 const LAG_SETTING: &str = "min-replicas-max-lag";
 /// How long a server may take to answer, for instance with a large value.
@@ -33,7 +33,7 @@ const POPS: [&str; 6] = ["cmd=blpop", "cmd=brpop", "cmd=blmpop", "cmd=bzpopmin",
 pub(super) struct SourceServer {
     pub(super) url: RedisUrl,
     connection: Option<RedisSourceConnection>,
-    /// The process that has first answered. Its address may lead elsewhere after the switch, and a restart ends its fence.
+    /// The process that has first answered. Its address may lead elsewhere after the switch, and a restart ends its ban.
     run_id: Option<String>,
 }
 
@@ -85,25 +85,25 @@ impl SourceServer {
         Ok(field_of(&self.ask(&["CONFIG", "GET", name])?, name).unwrap_or_default())
     }
 
-    /// Returns the server's fence, if it has one. A user who may not ask cannot have cut over.
-    pub(super) fn fence(&mut self) -> io::Result<Option<u32>> {
+    /// Returns the server's write ban, if it has one. A user who may not ask cannot have cut over.
+    pub(super) fn write_ban(&mut self) -> io::Result<Option<u32>> {
         match self.setting(LAG_SETTING) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
             Ok(lag) if lag == "0" => Ok(None),
-            lag => lag.and_then(|_| self.setting(FENCE_SETTING)).map(|it| as_fence(&it)),
+            lag => lag.and_then(|_| self.setting(WRITE_BAN_SETTING)).map(|it| as_write_ban(&it)),
         }
     }
 
-    /// Checks that the user may fence the server. Returns the value of [`FENCE_SETTING`] that would undo that.
-    pub(super) fn check_can_be_fenced(&mut self) -> io::Result<String> {
-        // Writing the fence's own setting back could undo what another cut-over has just set.
+    /// Checks that the user may ban the server's writes. Returns the value of [`WRITE_BAN_SETTING`] that would undo that.
+    pub(super) fn check_can_ban_writes(&mut self) -> io::Result<String> {
+        // Writing the ban's own setting back could undo what another cut-over has just set.
         let lag = self.setting(LAG_SETTING)?;
         self.ask(&["CONFIG", "SET", LAG_SETTING, &lag])?;
-        self.setting(FENCE_SETTING).map(|it| if as_fence(&it).is_some() { "0".to_owned() } else { it })
+        self.setting(WRITE_BAN_SETTING).map(|it| if as_write_ban(&it).is_some() { "0".to_owned() } else { it })
     }
 
-    pub(super) fn set_fence(&mut self, fence: u32) -> io::Result<()> {
-        self.ask(&["CONFIG", "SET", FENCE_SETTING, &fence.to_string()])?;
+    pub(super) fn ban_writes(&mut self, write_ban: u32) -> io::Result<()> {
+        self.ask(&["CONFIG", "SET", WRITE_BAN_SETTING, &write_ban.to_string()])?;
         // With a lag of 0, Redis does not heed the number of replicas.
         if self.setting(LAG_SETTING)? == "0" {
             self.ask(&["CONFIG", "SET", LAG_SETTING, "10"])?;
@@ -127,7 +127,7 @@ impl SourceServer {
         if own.get("role") == Some("master") || own.get("master_replid") != master.get("master_replid") {
             return Err(io::Error::other(format!("from here, its address {} leads to another server", self.url.name)));
         }
-        self.check_can_be_fenced().map(drop)
+        self.check_can_ban_writes().map(drop)
     }
 
     fn client_ids(&mut self, kind: &str, is_meant: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
@@ -172,14 +172,14 @@ impl SourceServer {
     }
 }
 
-/// Returns the fence of a cut-over to the cluster with this id.
-pub(super) fn fence_for(cluster: &str) -> u32 {
-    UNNAMED_FENCE
+/// Returns the write ban of a cut-over to the cluster with this id.
+pub(super) fn write_ban_for(cluster: &str) -> u32 {
+    UNNAMED_WRITE_BAN
         + cluster.get(..7).and_then(|digits| u32::from_str_radix(digits, 16).ok()).map_or(0, |number| number + 1)
 }
 
-fn as_fence(setting: &str) -> Option<u32> {
-    setting.parse().ok().filter(|replicas| UNNAMED_FENCE <= *replicas)
+fn as_write_ban(setting: &str) -> Option<u32> {
+    setting.parse().ok().filter(|replicas| UNNAMED_WRITE_BAN <= *replicas)
 }
 
 fn is_sentinel(client: &str) -> bool {

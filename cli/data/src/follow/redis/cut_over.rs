@@ -4,11 +4,11 @@
 //!   compare all keys, and again those that differed      writers go on
 //!   disconnect the consumers of queues                   writers wait for a moment
 //!   pause | catch up | compare the rest, and the counts  writers wait; a failure only ends the pause
-//!   fence the source | catch up | take the checkpoint    neither side takes writes
+//!   ban writes | catch up | take the checkpoint          neither side takes writes
 //!   open the cluster | switch | disconnect the clients | end the pause
 //! ```
 //!
-//! Only the [fence](super::control) keeps writes from being lost, and nothing here lifts it. So both sides never take writes
+//! Only the [write ban](super::control) keeps writes from being lost, and nothing here lifts it. So both sides never take writes
 //! at once, wherever the process is killed. A repeat goes on from the last line if it finds the checkpoint taken.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and this thread may block")]
@@ -32,7 +32,7 @@ use steadfast_codec::types::{Database, Key};
 use tokio::runtime::Handle;
 
 use super::compare::{Comparison, scan};
-use super::control::{FENCE_SETTING, Pause, SourceServer, WITHOUT_CUT_OVER};
+use super::control::{Pause, SourceServer, WITHOUT_CUT_OVER, WRITE_BAN_SETTING};
 use super::session::replace_libraries;
 use super::source::{Info, Master, RedisSource};
 use crate::environment::say;
@@ -67,9 +67,9 @@ pub(super) struct CutOver {
     /// A shell command that points clients at the cluster.
     pub(super) switch: Option<String>,
     pub(super) quiet: bool,
-    pub(super) fence: u32,
-    /// Whether an earlier cut-over has fenced a master.
-    pub(super) was_fenced: bool,
+    pub(super) write_ban: u32,
+    /// Whether an earlier cut-over has banned a master's writes.
+    pub(super) was_write_band: bool,
     /// Set once this process's replicator has failed.
     pub(super) is_cancelled: Arc<AtomicBool>,
 }
@@ -80,14 +80,14 @@ struct ConnectedMaster {
     replicas: Vec<SourceServer>,
     /// The keys that have not yet been found equal.
     differing: Vec<Key>,
-    /// The value that the source had for [`FENCE_SETTING`].
+    /// The value that the source had for [`WRITE_BAN_SETTING`].
     replicas_wanted: String,
 }
 
 impl CutOver {
     pub(super) fn run(mut self) -> Result<BackupOutput, CliError> {
-        let was_fenced = self.was_fenced;
-        let failed = |error: io::Error| if was_fenced { interrupted(&error, "0") } else { refused(&error) };
+        let was_write_band = self.was_write_band;
+        let failed = |error: io::Error| if was_write_band { interrupted(&error, "0") } else { refused(&error) };
         self.wait_for_whole_copy().map_err(failed)?;
         let mut masters = self.connect().map_err(failed)?;
         let mut comparison = self.compare_while_written(&mut masters).map_err(failed)?;
@@ -111,7 +111,7 @@ impl CutOver {
         Ok(self.opened(paused_at.elapsed().min(sentinels_limit.map_or(Duration::MAX, |_| limit))))
     }
 
-    /// Ends a cut-over that has fenced the source and taken the checkpoint.
+    /// Ends a cut-over that has banned the source's writes and taken the checkpoint.
     pub(super) fn finish_interrupted(mut self) -> Result<BackupOutput, CliError> {
         let mut masters = self.connect().map_err(|error| interrupted(&error, "0"))?;
         self.runtime.block_on(self.cluster.end(0)).map_err(|error| interrupted(&error, "0"))?;
@@ -177,7 +177,7 @@ impl CutOver {
                     master.url.name
                 )));
             }
-            let replicas_wanted = server.check_can_be_fenced().map_err(|error| {
+            let replicas_wanted = server.check_can_ban_writes().map_err(|error| {
                 let is_refusal = error.kind() == io::ErrorKind::PermissionDenied;
                 if is_refusal {
                     io::Error::other(format!("{error}; if that cannot be allowed, {WITHOUT_CUT_OVER}"))
@@ -319,9 +319,9 @@ impl CutOver {
 
     /// Closes the source to writes, and opens the cluster.
     fn hand_over(&mut self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
-        masters.iter_mut().try_for_each(|master| master.server.set_fence(self.fence))?;
+        masters.iter_mut().try_for_each(|master| master.server.ban_writes(self.write_ban))?;
         for replica in masters.iter_mut().flat_map(|master| &mut master.replicas) {
-            drop(replica.set_fence(self.fence).inspect_err(warn_of_open_replica));
+            drop(replica.ban_writes(self.write_ban).inspect_err(warn_of_open_replica));
         }
         // The pause may have ended before that, or another server have become a master.
         self.check_masters_are(masters)?;
@@ -413,7 +413,7 @@ fn interrupted(why: &dyn std::fmt::Display, replicas_wanted: &str) -> CliError {
             .to_owned(),
         advice: format!(
             "repeat the command; or, if `steadfast cluster status` says that the cluster still follows, \
-             `CONFIG SET {FENCE_SETTING} {replicas_wanted}` on each master and replica opens the source again"
+             `CONFIG SET {WRITE_BAN_SETTING} {replicas_wanted}` on each master and replica opens the source again"
         ),
         exit: Exit::OutcomeUnknown,
     }

@@ -24,7 +24,7 @@ use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use self::control::{FENCE_SETTING, SourceServer, UNNAMED_FENCE, fence_for};
+use self::control::{SourceServer, UNNAMED_WRITE_BAN, WRITE_BAN_SETTING, write_ban_for};
 use self::cut_over::CutOver;
 use self::error::{FollowError, RIGHTS};
 use self::move_check::SourceFacts;
@@ -133,9 +133,10 @@ impl FollowFlags {
         let cluster = TargetCluster::new(client.clone());
         let seen = cluster.checkpoint().await?;
         self.check_same_source(&url, &masters, seen.as_ref())?;
-        let fences: Result<Vec<_>, _> = masters.iter().map(|it| SourceServer::new(it.url.clone()).fence()).collect();
+        let write_bans: Result<Vec<_>, _> =
+            masters.iter().map(|it| SourceServer::new(it.url.clone()).write_ban()).collect();
         // A replicator that resumes waits for a master that is away.
-        let fences = if seen.is_some() && !self.cut_over { Vec::new() } else { fences.map_err(unreachable)? };
+        let write_bans = if seen.is_some() && !self.cut_over { Vec::new() } else { write_bans.map_err(unreachable)? };
         let cut_over = CutOver {
             name: url.name.clone(),
             source: source.clone(),
@@ -143,24 +144,25 @@ impl FollowFlags {
             runtime: tokio::runtime::Handle::current(),
             switch: self.switch.clone(),
             quiet: globals.quiet,
-            fence: fence_for(&client.cluster_id().await?.unwrap_or_default()),
-            was_fenced: fences.iter().any(Option::is_some),
+            write_ban: write_ban_for(&client.cluster_id().await?.unwrap_or_default()),
+            was_write_band: write_bans.iter().any(Option::is_some),
             is_cancelled: Arc::default(),
         };
-        let is_fenced_for_us = fences.iter().all(|it| *it == Some(cut_over.fence));
+        let is_ban_for_us = write_bans.iter().all(|it| *it == Some(cut_over.write_ban));
         if self.cut_over
             && !self.dry_run
-            && is_fenced_for_us
+            && is_ban_for_us
             && has_last_changes(&cluster, seen.as_ref(), &masters).await?
         {
             return on_thread(move || cut_over.finish_interrupted()).await;
         }
         // Else a restarted service would fill a cluster that serves, and happens to be empty, with old keys.
-        let is_fenced_for_another = fences.iter().flatten().any(|it| ![cut_over.fence, UNNAMED_FENCE].contains(it));
-        if is_fenced_for_another || seen.is_none() && cut_over.was_fenced {
-            let which = if is_fenced_for_another {
+        let is_ban_for_another =
+            write_bans.iter().flatten().any(|it| ![cut_over.write_ban, UNNAMED_WRITE_BAN].contains(it));
+        if is_ban_for_another || seen.is_none() && cut_over.was_write_band {
+            let which = if is_ban_for_another {
                 "another"
-            } else if is_fenced_for_us {
+            } else if is_ban_for_us {
                 "this"
             } else {
                 "a"
@@ -169,7 +171,7 @@ impl FollowFlags {
                 what: format!("{} has been cut over to {which} cluster, and refuses writes", url.name),
                 advice: format!(
                     "disable this command's service, and point any remaining clients at the cluster that has taken over. \
-                     To move that Redis again, run `CONFIG SET {FENCE_SETTING} 0` there"
+                     To move that Redis again, run `CONFIG SET {WRITE_BAN_SETTING} 0` there"
                 ),
             });
         }
@@ -217,7 +219,7 @@ impl FollowFlags {
         seen: Option<&Checkpoint>,
         cut_over: &CutOver,
     ) -> Result<(), CliError> {
-        let is_new_cut_over = self.cut_over && !cut_over.was_fenced;
+        let is_new_cut_over = self.cut_over && !cut_over.was_write_band;
         for master in masters {
             preflight::check_master(&master.url, !cut_over.quiet && !self.cut_over)?
                 .iter()
@@ -395,7 +397,7 @@ fn positions_for_resync(
     Ok(positions)
 }
 
-/// Whether a cut-over to this cluster, which has fenced all masters, has also got their last changes into it.
+/// Whether a cut-over to this cluster, which has banned all masters' writes, has also got their last changes into it.
 async fn has_last_changes(
     cluster: &TargetCluster,
     seen: Option<&Checkpoint>,

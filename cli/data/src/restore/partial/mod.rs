@@ -196,11 +196,11 @@ impl<'a> PartialRestore<'a> {
         cluster: &TargetCluster,
         requested: &RequestedRestore,
     ) -> Result<u64, PartialRestoreError> {
-        let record = |has_ended| requested.record(cluster, BatchSender::Unfenced, &self.plan.header, has_ended);
+        let record = |has_ended| requested.record(cluster, BatchSender::Ordinary, &self.plan.header, has_ended);
         record(false).await?;
         let number = self.selection.checkpoint();
         let mut loader =
-            KeyLoader::under_checkpoint(cluster, BatchSender::Unfenced, number, self.selection.if_absent).await?;
+            KeyLoader::under_checkpoint(cluster, BatchSender::Ordinary, number, self.selection.if_absent).await?;
         for key in self.keys_to_delete().chain(self.deleted_for_room()) {
             loader.delete(key).await?;
         }

@@ -14,7 +14,7 @@
 //! 2. A new watch yields every write that begins after it was opened, and none that was acknowledged before.
 //! 3. A watch pulls. Between two calls it holds one page, and nothing that others wait for.
 //! 4. A watch that cannot follow a shard fails instead of staying silent.
-//! 5. Watches read in rounds, which get longer the more watches there are: their wake-ups have a bounded rate,
+//! 5. Watches read in passes, which get longer the more watches there are: their wake-ups have a bounded rate,
 //!    however many entries are applied.
 
 use std::collections::BTreeMap;
@@ -147,8 +147,8 @@ pub struct PrefixWatch {
     current: usize,
     /// The events that were read from the current shard and are not yielded yet.
     page: WatchEventPage,
-    /// When the next round of reading all shards may begin.
-    next_round: Instant,
+    /// When the next pass of reading all shards may begin.
+    next_pass: Instant,
     /// Counts the watches of the node.
     watches: Arc<()>,
 }
@@ -157,7 +157,7 @@ pub struct PrefixWatch {
 #[derive(Debug)]
 struct WatchedShard {
     reader: ShardEventReader,
-    /// Whether the current round has read the shard to its end.
+    /// Whether the current pass has read the shard to its end.
     has_had_turn: bool,
     /// Since when the watch has been at the shard's seal without knowing its children.
     sealed_at: Option<Instant>,
@@ -209,7 +209,7 @@ impl PrefixWatch {
             follows_children: true,
             current: 0,
             page: WatchEventPage::default(),
-            next_round: Instant::now(),
+            next_pass: Instant::now(),
             watches: Arc::clone(&feed.watches),
         }
     }
@@ -274,8 +274,8 @@ impl PrefixWatch {
 
     /// Reads a page of the next shard that has unread events, or else waits until a shard has some.
     async fn load_next_page_or_wait(&mut self, deadline: Instant) -> Result<(), WatchStalledError> {
-        if self.next_round <= Instant::now() {
-            self.schedule_next_poll_round();
+        if self.next_pass <= Instant::now() {
+            self.schedule_next_pass();
         }
         let mut tables = self.feed.ctx.watch_routing_table();
         let table = Arc::clone(&tables.borrow_and_update());
@@ -301,7 +301,7 @@ impl PrefixWatch {
             (self.current, self.page) = (at, page);
             return Ok(());
         }
-        sleep_until(self.next_round).await;
+        sleep_until(self.next_pass).await;
         let waits = idle.iter().map(|(history, cursor)| history.wait_for_events_after(*cursor));
         tokio::select! {
             biased;
@@ -336,10 +336,10 @@ impl PrefixWatch {
         Ok(())
     }
 
-    fn schedule_next_poll_round(&mut self) {
+    fn schedule_next_pass(&mut self) {
         let watches = u32::try_from(Arc::strong_count(&self.watches)).unwrap_or(u32::MAX);
         let length = limits::WAKE_INTERVAL_PER_WATCH.saturating_mul(watches);
-        self.next_round = Instant::now() + length.max(limits::WATCH_WAKE_INTERVAL_MIN);
+        self.next_pass = Instant::now() + length.max(limits::WATCH_WAKE_INTERVAL_MIN);
         self.shards.iter_mut().for_each(|followed| followed.has_had_turn = false);
     }
 }

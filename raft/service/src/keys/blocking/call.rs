@@ -73,7 +73,7 @@ impl BlockingCall {
     /// Prepares a call, with what [`RedisCall::blocking_spec`] has returned for it.
     pub fn new(queues: Arc<BlockedClientQueues>, node: Node, call: RedisCall, wait: BlockingSpec) -> Self {
         let ends_if_closed =
-            call.is_write() && !node.inner.ctx.with_cluster_map(ClusterMap::restore_fence).is_following();
+            call.is_write() && !node.inner.ctx.with_cluster_map(ClusterMap::restore_cordon).is_following();
         Self {
             queues,
             node,
@@ -139,7 +139,7 @@ impl BlockingCall {
                 }
             };
             let mut tables = self.node.inner.ctx.watch_routing_table();
-            let closed = async { tables.wait_for(|it| it.cluster_map().restore_fence().is_following()).await.is_ok() };
+            let closed = async { tables.wait_for(|it| it.cluster_map().restore_cordon().is_following()).await.is_ok() };
             tokio::select! {
                 biased;
                 key = place.wait_for_turn() => WakeReason::Key(key),

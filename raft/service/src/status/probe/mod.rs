@@ -35,7 +35,7 @@ pub(crate) const PROBE_HISTORY: PeerCall<ClockReading, ProbeReport> = PeerCall::
     .request_version(1)
     .timeout(Duration::from_millis(500));
 
-/// The pause between the linearizability probe's rounds, each of which uses one shard and asks one peer.
+/// The pause between the linearizability probe's passes, each of which uses one shard and asks one peer.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An operation of the linearizability probe that takes longer has failed. A failover takes less.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,12 +65,12 @@ impl StatusHandle<'_> {
         self.inner.probe.origin.get_or_init(|| (runtime::task_rng().random(), Instant::now()));
         let node = self.node.clone();
         self.inner.ctx.tasks.add(runtime::spawn(async move {
-            let rounds = stream::iter(0..).then(async |round| {
+            let passes = stream::iter(0..).then(async |pass| {
                 sleep(INTERVAL).await;
-                round
+                pass
             });
             // A shard that does not answer must not hold up the others.
-            rounds.for_each_concurrent(None, |round| node.status().run_probe_round(round)).await;
+            passes.for_each_concurrent(None, |pass| node.status().run_probe_pass(pass)).await;
         }));
     }
 
@@ -79,14 +79,14 @@ impl StatusHandle<'_> {
         self.inner.probe.origin.get().map(|_| self.inner.probe.stats.lock().clone())
     }
 
-    async fn run_probe_round(self, round: usize) {
+    async fn run_probe_pass(self, pass: usize) {
         let table = self.inner.ctx.routing_table();
         let shards = table.cluster_map().shards().values().filter(|record| !record.slots.is_empty());
         let shards: Vec<_> = shards.map(|record| record.group.shard).collect();
         if !self.node.cluster_has(Feature::HealthReports) || shards.is_empty() || self.inner.ctx.tasks.is_stopping() {
             return;
         }
-        let shard = shards[(round + self.inner.ctx.node_id().0 as usize) % shards.len()];
+        let shard = shards[(pass + self.inner.ctx.node_id().0 as usize) % shards.len()];
         let mut keys = (0_u32..).map(|number| Bytes::from(number.to_string()));
         let key = keys.find(|key| table.shard_for_slot(Slot::for_key_bytes(key)) == Some(shard));
         let key = key.expect("numbers reach every slot");
@@ -95,7 +95,7 @@ impl StatusHandle<'_> {
             self.run_probe_operation(shard, &key, true).await;
             self.run_probe_operation(shard, &key, false).await;
         };
-        tokio::join!(self.run_probe_operation(shard, &key, false), write_then_read, self.fetch_probe_report(round));
+        tokio::join!(self.run_probe_operation(shard, &key, false), write_then_read, self.fetch_probe_report(pass));
     }
 
     async fn run_probe_operation(self, shard: ShardId, key: &Bytes, increments: bool) {
@@ -119,9 +119,9 @@ impl StatusHandle<'_> {
     }
 
     /// Asks the next peer for its probe's operations. A peer that does not answer is asked for the same ones next time.
-    async fn fetch_probe_report(self, round: usize) -> Option<()> {
+    async fn fetch_probe_report(self, pass: usize) -> Option<()> {
         let (probe, peers) = (&self.inner.probe, self.inner.ctx.transport().peers());
-        let peer = &peers[round.checked_rem(peers.len())?];
+        let peer = &peers[pass.checked_rem(peers.len())?];
         let last = probe.history.lock().last_report_of(peer.node_id());
         let report = peer.call(PROBE_HISTORY, GroupId::default(), &last).await.ok()?;
         let violations = probe.history.lock().add_report(peer.node_id(), report, probe.read_clock().now_us);

@@ -20,7 +20,7 @@ fn partition(fabric: &SimNetwork, some: &[usize], count: usize) {
 }
 
 #[test]
-fn a_forwarded_read_needs_a_round_unless_sender_and_leader_are_a_majority() {
+fn a_forwarded_read_needs_a_quorum_check_unless_sender_and_leader_are_a_majority() {
     for (replicas, rounds) in [(3, 0), (5, 10)] {
         with_hosts(replicas, |hosts, fabric| async move {
             let all: Vec<_> = (0..replicas).collect();
@@ -32,12 +32,12 @@ fn a_forwarded_read_needs_a_round_unless_sender_and_leader_are_a_majority() {
             let leader = (0..replicas).find(|host| shard(*host).is_leader()).expect("somebody leads");
             let sender = (leader + 1) % replicas;
             hosts[leader].node.keys().write(put_command("key", 1), Instant::now() + PATIENCE).await.unwrap();
-            let before = shard(leader).stats().rounds;
+            let before = shard(leader).stats().quorum_checks;
             for _ in 0..10 {
                 assert_eq!(get_value(&hosts[sender], "key").await, Some("1".into()));
             }
             // The probe reads too.
-            assert!((rounds..rounds + 3).contains(&(shard(leader).stats().rounds - before)));
+            assert!((rounds..rounds + 3).contains(&(shard(leader).stats().quorum_checks - before)));
 
             partition(&fabric, &[leader, sender], replicas);
             let soon = Instant::now() + Duration::from_millis(50);

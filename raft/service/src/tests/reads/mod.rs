@@ -342,7 +342,11 @@ fn quorum_check_takes_one_frame_per_peer_and_no_heartbeat() {
         // The followers may ask, too, for how old they are.
         assert!((500..=504).contains(&(after.reads - counts.reads)), "{after:?}");
         assert_eq!(after.fallbacks, counts.fallbacks, "no shard needed heartbeats of its own");
-        assert!(after.rounds - counts.rounds <= 20, "{} rounds", after.rounds - counts.rounds);
+        assert!(
+            after.quorum_checks - counts.quorum_checks <= 20,
+            "{} quorum checks",
+            after.quorum_checks - counts.quorum_checks
+        );
         // One peer is enough, and none is too few.
         cut_both_ways(&fabric, &a, &c);
         a.read(ReadConsistency::Linearizable, PATIENCE).await.expect("two of three agree");

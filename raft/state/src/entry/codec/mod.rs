@@ -26,8 +26,8 @@ use super::membership::{
     MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange, ReshardPhase,
 };
 use super::meta::{
-    FenceHolder, FollowProgress, GroupCreationPhase, InitialClusterMap, Mark, MetaCommand, RestoreFence, RestoreRecord,
-    RestoreRefusal, Seal, SentinelMaster, ShardRecord,
+    CordonHolder, FollowProgress, GroupCreationPhase, InitialClusterMap, Mark, MetaCommand, RestoreCordon,
+    RestoreRecord, RestoreRefusal, Seal, SentinelMaster, ShardRecord,
 };
 use super::{LogCommand, TimestampedLogCommands};
 
@@ -184,7 +184,7 @@ layout!(enum MetaCommand, "meta command" {
     17 => SetSentinelMaster(master),
     18 => ScheduleFlush(time),
     19 => EndFlush(time),
-    20 => RestoreFence(fence),
+    20 => RestoreCordon(cordon),
     21 => ByRestore { attempt, command: NestedMetaCommand },
     22 => Seal(seal),
     23 => Mark(mark),
@@ -200,8 +200,8 @@ layout!(enum MetaCommand, "meta command" {
 layout!(struct Mark { id, previous });
 layout!(struct FollowProgress { source, as_of });
 layout!(struct Seal { operation, epoch });
-layout!(struct RestoreFence { number, holder });
-layout!(enum RestoreRefusal, "refusal of a fence" { 1 => InProgress, 2 => Superseded, 3 => Following });
+layout!(struct RestoreCordon { number, holder });
+layout!(enum RestoreRefusal, "refusal of a cordon" { 1 => InProgress, 2 => Superseded, 3 => Following });
 layout!(struct RestoreRecord { backup, is_complete });
 layout!(struct SentinelMaster { epoch, node });
 layout!(struct InitialClusterMap { cluster, nodes: sorted_node_list_codec(), shards: SHARD_RECORDS });
@@ -234,13 +234,13 @@ layout!(enum MembershipRequest, "request" {
 });
 layout!(struct PendingShardReplicaChange { number, is_rolling_back, replicas: REPLICAS });
 
-impl Encode for FenceHolder {
+impl Encode for CordonHolder {
     fn put(&self, out: &mut impl ByteSink) {
         self.number().put(out);
     }
 }
 
-impl Decode for FenceHolder {
+impl Decode for CordonHolder {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         input.read().map(Self::from_number)
     }

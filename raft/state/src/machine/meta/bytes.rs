@@ -18,7 +18,7 @@
 //!   option replicas u16 | option last backup u64 | option (restored backup u64 | is complete u8)
 //!   in version 10:
 //!   option (epoch u64 | master of Sentinel u32)
-//!   | option time of the scheduled flush u64 | number of the restore fence u64 | option its holder u64
+//!   | option time of the scheduled flush u64 | number of the restore cordon u64 | option its holder u64
 //!   | option (followed source text | option as of u64)
 //!   | has auto shards u8 | last shard u32
 //!   | reshards u16                   operation u64 | phase u8 | since u64 | parents u16 | record ... | children, likewise
@@ -72,7 +72,7 @@ impl ClusterMap {
         if 10 <= content {
             self.sentinel_master.put(out);
             self.scheduled_flush.put(out);
-            (self.restore_fence, &self.followed).put(out);
+            (self.restore_cordon, &self.followed).put(out);
             (self.has_auto_shards, self.last_shard).put(out);
             out.put_list16(self.reshards.values());
         }
@@ -125,7 +125,7 @@ impl ClusterMap {
         if 10 <= content {
             meta.sentinel_master = input.read()?;
             meta.scheduled_flush = input.read()?;
-            (meta.restore_fence, meta.followed) = input.read()?;
+            (meta.restore_cordon, meta.followed) = input.read()?;
             let reshards: Vec<Reshard>;
             (meta.has_auto_shards, meta.last_shard, reshards) = input.read()?;
             meta.reshards = Arc::new(reshards.into_iter().map(|it| (it.operation, it)).collect_map());

@@ -10,7 +10,7 @@
 //!   Place{shard, nodes} --> the shard has a change in progress - Changed --> new replicas, or the old
 //! ```
 //!
-//! The map is part of the state of shard 0, the *meta* shard; in other shards it holds only namespaces and the fence. All
+//! The map is part of the state of shard 0, the *meta* shard; in other shards it holds only namespaces and the cordon. All
 //! nodes follow it: it lists the replicas that a node must have and the preferred leaders. It is not
 //! authoritative for slot ownership, which each shard records itself, and the map may lag. Nor for voters:
 //! it gives the target, which each shard's leader carries out and reports.
@@ -39,7 +39,7 @@ use crate::entry::jobs::{JobKind, JobTable};
 use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingShardReplicaChange};
 use crate::entry::meta::{
-    FollowProgress, GroupCreationPhase, InitialClusterMap, MetaCommand, RecordedNotifyFlags, RestoreFence,
+    FollowProgress, GroupCreationPhase, InitialClusterMap, MetaCommand, RecordedNotifyFlags, RestoreCordon,
     RestoreRecord, SentinelMaster, ShardRecord,
 };
 use crate::entry::namespace::NamespaceTable;
@@ -78,7 +78,7 @@ pub struct ClusterMap {
     /// The cluster from whose survivors this one was made.
     recovered_from: Option<ClusterId>,
     restore: Option<RestoreRecord>,
-    pub(super) restore_fence: RestoreFence,
+    pub(super) restore_cordon: RestoreCordon,
     followed: Option<FollowProgress>,
     has_auto_shards: bool,
     /// The highest id that a reshard has given to a shard. 0: there has been none.
@@ -173,7 +173,7 @@ impl ClusterMap {
     /// Returns when database 0 is to be emptied. `None` while the restore of a backup blocks other writes: the flush
     /// would be refused while requests wait for it.
     pub fn scheduled_flush(&self) -> Option<LogTime> {
-        self.scheduled_flush.filter(|_| !self.restore_fence.is_up())
+        self.scheduled_flush.filter(|_| !self.restore_cordon.is_up())
     }
 
     pub fn sentinel_master(&self) -> Option<SentinelMaster> {
@@ -202,8 +202,8 @@ impl ClusterMap {
         self.restore
     }
 
-    pub fn restore_fence(&self) -> RestoreFence {
-        self.restore_fence
+    pub fn restore_cordon(&self) -> RestoreCordon {
+        self.restore_cordon
     }
 
     /// Returns all shards in the order of a backup: shard 0, the shard with the sessions, and then the others.
@@ -218,7 +218,7 @@ impl ClusterMap {
     /// Whether a restore of a backup has begun, and has neither ended nor been abandoned. In release 0.3 a restore does
     /// not block other writes.
     pub fn has_unfinished_restore(&self) -> bool {
-        self.restore_fence.is_restoring() || self.restore.is_some_and(|record| !record.is_complete)
+        self.restore_cordon.is_restoring() || self.restore.is_some_and(|record| !record.is_complete)
     }
 
     /// Returns what the replicator has last reported, if the cluster follows another store.
@@ -252,8 +252,8 @@ impl ClusterMap {
 
     /// Returns what a data shard has of the map when it begins as the child of shards with these maps.
     pub(super) fn of_child<'a>(parents: impl Iterator<Item = &'a Self>, namespaces: Arc<NamespaceTable>) -> Self {
-        let fence = parents.map(|it| it.restore_fence).max_by_key(|fence| fence.number);
-        Self { namespaces, restore_fence: fence.unwrap_or_default(), ..Self::default() }
+        let cordon = parents.map(|it| it.restore_cordon).max_by_key(|cordon| cordon.number);
+        Self { namespaces, restore_cordon: cordon.unwrap_or_default(), ..Self::default() }
     }
 
     pub fn last_node_id(&self) -> NodeId {
@@ -337,8 +337,8 @@ impl ClusterMap {
             MetaCommand::JobReported(report) => self.jobs.is_changed_by(report),
             MetaCommand::RetireJob(id) => self.jobs.by_id().contains_key(id),
             MetaCommand::Restore(record) => self.restore != Some(*record),
-            MetaCommand::RestoreFence(fence) => self.restore_fence.number < fence.number,
-            MetaCommand::Followed(it) => self.restore_fence.is_following() && self.followed.as_ref() != Some(it),
+            MetaCommand::RestoreCordon(cordon) => self.restore_cordon.number < cordon.number,
+            MetaCommand::Followed(it) => self.restore_cordon.is_following() && self.followed.as_ref() != Some(it),
             MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates
             | MetaCommand::Mark(_)
@@ -400,9 +400,9 @@ impl ClusterMap {
             MetaCommand::Restore(record) if record.is_complete => self.restore = Some(*record),
             // The cluster was empty, and a flush was not meant for the backup's keys.
             MetaCommand::Restore(record) => (self.restore, self.scheduled_flush) = (Some(*record), None),
-            MetaCommand::RestoreFence(fence) => {
-                self.scheduled_flush.take_if(|_| fence.is_following());
-                (self.restore_fence, self.followed) = (*fence, None);
+            MetaCommand::RestoreCordon(cordon) => {
+                self.scheduled_flush.take_if(|_| cordon.is_following());
+                (self.restore_cordon, self.followed) = (*cordon, None);
             }
             MetaCommand::Followed(progress) => self.followed = Some(progress.clone()),
             MetaCommand::RaiseRevision(_)

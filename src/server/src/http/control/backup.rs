@@ -22,7 +22,7 @@ use steadfast_raft::node::NodeTuning;
 use steadfast_service::admin::backup::{BackupError, BackupKind, BackupStream};
 use steadfast_service::admin::follow::FollowRequest;
 use steadfast_service::admin::restore::{ClusterSettings, RestoreError, RestoreStart};
-use steadfast_state::entry::meta::FenceHolder;
+use steadfast_state::entry::meta::CordonHolder;
 use steadfast_state::keyspace::checkpoints::FIRST_OF_PARTIAL_RESTORES;
 use tokio::time::Instant;
 
@@ -152,7 +152,7 @@ pub(in crate::http) async fn begin_restore(
     let (BeginRestoreRequest { backup, bytes, revision, needs }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
     let revision = parse_revision(revision)?;
-    let holder = FenceHolder::UnnamedRestore;
+    let holder = CordonHolder::UnnamedRestore;
     check_settings(needs, app.node.tuning())?;
     let start = RestoreStart { backup, revision, holder, is_renewal: false };
     no_content(app, app.node.admin().start_unnamed_restore(start, bytes, deadline).await)
@@ -182,7 +182,7 @@ pub(in crate::http) async fn start_restore(
 ) -> HttpHandlerResult {
     let (StartRestoreRequest { backup, revision, holder, is_renewal }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
-    let holder = FenceHolder::of_restore(holder.get());
+    let holder = CordonHolder::of_restore(holder.get());
     let start = RestoreStart { backup, revision: parse_revision(revision)?, holder, is_renewal };
     let attempt = app.node.admin().start_restore(start, deadline).await.map_err(|error| to_problem(app, &error))?;
     Ok(json_response(StatusCode::OK, &StartedRestore { attempt }))

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   shards of the commands   1 1 2 3 1 4
-//!   in the order sent        one round: one commit across shards, or one read of them all at one instant
-//!   in order per shard       one round: 1 1 1 | 2 | 3 | 4, side by side
+//!   in the order sent        one wave: one commit across shards, or one read of them all at one instant
+//!   in order per shard       one wave: 1 1 1 | 2 | 3 | 4, side by side
 //! ```
 
 use steadfast_codec::limits;
@@ -17,7 +17,7 @@ use super::batch::{PipelinedCall, can_be_outer_reads};
 const SHARD_CHANGES_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RoundPlanner<F> {
+pub(super) struct WavePlanner<F> {
     pub(super) place: F,
     pub(super) order: PipelineOrder,
     /// Whether any script may use any shard.
@@ -27,7 +27,7 @@ pub(super) struct RoundPlanner<F> {
     pub(super) takes_outer_reads: bool,
 }
 
-impl<F: Fn(&PipelinedCall) -> CallPlacement> RoundPlanner<F> {
+impl<F: Fn(&PipelinedCall) -> CallPlacement> WavePlanner<F> {
     /// Returns where each of the first commands goes: those that run together next.
     pub(super) fn destinations(&self, commands: &[PipelinedCall]) -> Vec<CallPlacement> {
         let Some(first) = commands.first() else { return Vec::new() };
