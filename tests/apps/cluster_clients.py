@@ -23,6 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+import exceptions
 import leaders
 import references
 from catalog import App, Workspace, spaced
@@ -43,8 +44,7 @@ CLIENTS = {app.name: app for app in [
 ]}
 # The requests for which a library has no call in cluster mode.
 LACKS = {"jedis": "watch", "spring-lettuce": "subscribe watch", "spring-jedis": "pipeline scan subscribe watch", "redisson": "keys"}
-# By default Redisson reads from replicas, which may lag as in Redis.
-LAG_S = {"redisson": 2}
+LAG_S = {"redisson": exceptions.bound("lag-of-redisson")}
 
 KEYS = 40
 # Longer than any library's timeout.
@@ -56,12 +56,11 @@ ROUNDS_MIN = 3
 MOVES_S_MAX = 300
 # Redis's default of 15 s would make it too easy to fare no worse.
 NODE_TIMEOUT_MS = 3000
-TRIALS = 3
+TRIALS = int(exceptions.bound("trials-of-a-dead-master"))
 DOWN_S = 12
 RETURNED_S = 10
 LOAD_PAUSE_S = 0.1
-# How much longer a client may stall than on Redis, because its own timers decide when it tries again.
-STALL_SLACK_S = 1
+STALL_SLACK_S = exceptions.bound("stall-beside-a-dead-master")
 SETTLE_S_MAX = 90
 MEASURE_S = 10
 

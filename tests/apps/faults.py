@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import exceptions
 from catalog import Workspace, spaced
 from launcher import Cluster, await_condition
 from queues import COLUMNS, QUEUES, Queue
@@ -20,8 +21,7 @@ FREEZE_S = 6
 PARTITION_S = 15
 # Long enough for a node to give up its clients, and for them to go on elsewhere.
 DISK_STALL_S = 15
-# How long a queue may run no job meanwhile: 3 s for the cluster, and the rest for its library to connect again.
-PAUSE_S_MAX = 10
+PAUSE_S_MAX = exceptions.bound("pause-of-a-queue")
 # Too short for any queue to finish a batch.
 RUSH_S = 0.05
 # BullMQ takes up to a minute to hand out a job again whose worker lost it.
@@ -168,6 +168,7 @@ def report(queues: list[Queue], failover: str | None) -> bool:
     print("|---" * (len(COLUMNS) + 1) + "|")
     all_passed = True
     for outcome in map(Queue.outcome, queues):
+        # See exceptions.toml: jobs-of-a-lost-connection.
         passed = {"sentinel": outcome.has_survived, "disks": outcome.has_finished}.get(failover or "", outcome.is_flawless)()
         print_row(*dataclasses.astuple(outcome), None if failover == "redis" else "passed" if passed else "FAILED")
         all_passed &= passed

@@ -134,6 +134,7 @@ class Checks:
         """They give the same objects as then, but for more labels and annotations, and named target ports."""
         def assert_kept(old: Any, new: Any, path: str) -> None:
             if isinstance(old, dict):
+                # See exceptions.toml: values-of-chart-0-4.
                 assert new.keys() - old.keys() <= {"metadata", "labels", "annotations", "targetPort"} or path.endswith(".labels"), path
                 for key in old.keys() - {"image", "token", "groups"}:
                     assert_kept(old[key], new[key], f"{path}.{key}")

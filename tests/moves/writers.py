@@ -19,6 +19,7 @@ XADD {t}auto IDMP p item * a b | ZADD key fraction member | ZUNIONSTORE key 3 ke
 HPEXPIRE key 100 FIELDS 1 field | EVAL redis.call('SADD',KEYS[1],math.random(9),redis.call('TIME')[2]%9) 1 {t}drawn
 """.replace("\n", "|").split("|")
 RULES = [rule.split() for rule in GRAMMAR + RECENT_GRAMMAR + 3 * REWRITTEN if rule.strip()]
+# See exceptions.toml: commands-that-redis-replicates-wrongly.
 NEVER_DRAWN = "|".join([
     # Redis runs these by mistake, and we refuse them: a malformed search around a missing key, and an index cut to 32 bits.
     r"GEO.* (BAD|x|-1)( |$)", r"LSET \S+ \d{19}",

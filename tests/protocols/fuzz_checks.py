@@ -5,6 +5,7 @@ import re
 import schemathesis
 
 # Why a request that fits the schema may be refused all the same: what a schema cannot say.
+# See exceptions.toml: refusals-beyond-the-schema.
 BEYOND_SCHEMAS = {
     "bad-bounds": "min must not be above max",
     "bad-command": "words are any JSON to the schema, and few of them are commands",

@@ -28,6 +28,7 @@ namespace eval harness {
     }
 
     # A test is left out if it uses one of these: they need other servers, or a setting that must take effect.
+    # See exceptions.toml: redis-tests-that-need-more.
     variable unsupported [join {
         {\m(migrate|replicaof|slaveof|attach_to_replication_stream)\M}
         {\m(shutdown|bgsave|bgrewriteaof|pfdebug|pfselftest|cve)\M}

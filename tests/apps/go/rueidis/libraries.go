@@ -13,6 +13,7 @@ import (
 	"github.com/redis/rueidis/rueidislock"
 )
 
+// See exceptions.toml: patience-of-rueidislock.
 // By default rueidislock gives up on a write after 20 ms, which a replicated write may exceed on a busy machine.
 var patient = rueidislock.LockerOption{TryNextAfter: time.Second, NoLoopTracking: true}
 

@@ -22,6 +22,7 @@ import org.redisson.jcache.JCacheManager;
 
 /** Runs the compatibility kit of JSR 107 against Redisson's provider, which reads resources/redisson-jcache.yaml. */
 public final class Main {
+    // See exceptions.toml: jcache-tests-left-out.
     /** Tests whose names begin so are left out, for these reasons. None depends on the server. */
     private static final Map<String, String> LEFT_OUT = Map.of(
             "annotation.", "annotations need a container for dependency injection, and are no part of Redisson",
@@ -36,6 +37,7 @@ public final class Main {
      * Many tests end with this error on any server. They do not count as passed, but they run, because they are the ones
      * of read-through and write-through, and any other error fails them.
      */
+    // See exceptions.toml: jcache-connections-still-open.
     private static final String STILL_OPEN = "Expecting no open client connections";
 
     /**

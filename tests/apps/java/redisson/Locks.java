@@ -129,6 +129,7 @@ final class Locks {
         expect(contend((client, section) -> {
             var lock = client.getReadWriteLock(name).writeLock();
             // Redisson drops this lock's unlock message if the waiter is not parked yet, with Redis too.
+            // See exceptions.toml: unlock-message-of-redisson.
             expect(lock.tryLock(WAIT_S / 2, SECONDS) || lock.tryLock(WAIT_S / 2, SECONDS), true);
             section.run();
             lock.unlock();

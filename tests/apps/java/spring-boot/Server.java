@@ -55,6 +55,7 @@ record Server(RedisConnectionFactory factory, StringRedisTemplate redis, Browser
             expect(client.getDatabaseId(), 0L);
             expect(client.getAge() >= client.getIdle(), true);
         }
+        // See exceptions.toml: listener-of-spring.
         // Spring Session listens to patterns. In a cluster it may do so on a replica, which this list leaves out.
         if (!setup.isCluster()) {
             expect(clients.stream().anyMatch(client -> client.getPatternSubscrbtions() > 0), true);
