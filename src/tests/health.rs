@@ -284,6 +284,7 @@ const PROVOCATIONS: &[Provocation] = &[
     ("certificate-expiring", Warn, "left: 29", |it| it.nodes[1].view.certificate_days = Some(29)),
     ("certificate-expiring", Serious, "left: 6", |it| it.nodes[1].view.certificate_days = Some(6)),
     ("certificate-refused", Serious, "TLS files of n2", |it| warn_of_node_2(it, Warning::CERTIFICATE_REFUSED)),
+    ("tls-off", Note, "n2", |it| it.nodes[1].view.certificate_days = None),
     ("tls-optional", Note, "n2", |it| set(it, "tls_optional", "true")),
     ("unauthenticated", Warn, "n2", |it| node_2(it).unauthenticated = true),
     ("versions-differ", Warn, "0.2.0 on n2; 0.3.0 on n1, n3", |it| it.nodes[1].view.version = "0.2.0".into()),

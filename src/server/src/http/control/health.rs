@@ -222,8 +222,9 @@ mod tests {
     #[test]
     fn the_reference_lists_every_rule_of_health() {
         let rules = CHECKS.iter().flat_map(|check| check.rules.iter().map(move |rule| (check.name, rule)));
-        let mut rules: Vec<_> = rules.filter(|(_, rule)| rule.scope != Scope::Problem).collect();
-        rules.dedup_by_key(|(_, rule)| rule.code);
+        let mut listed = BTreeSet::new();
+        let rules: Vec<_> =
+            rules.filter(|(_, rule)| rule.scope != Scope::Problem && listed.insert(rule.code)).collect();
         let row = |(check, rule): (&str, &Rule)| {
             let also = match rule.scope {
                 Scope::Warning => "status, log",

@@ -86,6 +86,18 @@ pub(super) const SECURITY: Check = Check {
             ..TOKEN_EXPIRING
         },
         Rule {
+            code: "tls-off",
+            scope: Scope::Production,
+            severity: Severity::Note,
+            when: "a node has no certificate",
+            what: "keys, values and passwords cross the network unencrypted",
+            fix: "unless the network itself encrypts them, give the nodes certificates, as `steadfast certs --help` shows",
+            examine: |facts| {
+                let plain = facts.nodes.iter().filter(|node| node.view.certificate_days.is_none());
+                plain.map(|node| Evidence::new("no TLS").at(node)).collect()
+            },
+        },
+        Rule {
             code: "tls-optional",
             scope: Scope::Doctor,
             severity: Severity::Note,
