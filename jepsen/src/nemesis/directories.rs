@@ -27,7 +27,7 @@ use crate::nemesis::{FaultSpec, FaultTarget, PartitionShape};
 
 /// How long a damaged node may take to serve again or to end.
 const CORRUPTED_START_TIMEOUT: Duration = Duration::from_secs(15);
-/// The messages of a node that refuses its data directory (docs/operate/troubleshooting.md).
+/// The messages of a node that refuses its data directory.
 const REFUSAL_MESSAGES: [&str; 2] = ["is damaged", "and was durable up to"];
 const LOG_LINES_MAX: usize = 4;
 

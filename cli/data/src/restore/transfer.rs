@@ -1,8 +1,8 @@
 //! Sends a backup to a cluster, under the cordon that keeps all other writes out.
 //!
-//! Whole keys go in concurrent batches, which may be repeated: under the cordon, a key only ever gets one value. A larger
-//! key goes under the checkpoint of its slot. If the attempt is lost, the transfer takes a new one, which makes the shards
-//! refuse the old one, and sends those keys again from their beginning.
+//! Whole keys go in concurrent batches, which may be repeated: under the cordon, a key only ever gets one value. A
+//! larger key goes under the checkpoint of its slot. If the attempt is lost, the transfer takes a new one, which makes
+//! the shards refuse the old one, and sends those keys again from their beginning.
 
 use std::io::{self, Read};
 use std::num::NonZeroU64;

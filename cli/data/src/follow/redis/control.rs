@@ -1,8 +1,8 @@
 //! What a cut-over does to the servers of its source.
 //!
-//! A *write ban* makes a server want more replicas than it has, and lasts. The number tells for which cluster it was set.
-//! A *pause* only spares clients that error while they are being moved. It is a short lease, so it ends by itself if
-//! this process does.
+//! A *write ban* makes a server want more replicas than it has, and lasts. The number tells for which cluster it was
+//! set. A *pause* only spares clients that error while they are being moved. It is a short lease, so it ends by itself
+//! if this process does.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and these threads may block")]
 
@@ -33,7 +33,8 @@ const POPS: [&str; 6] = ["cmd=blpop", "cmd=brpop", "cmd=blmpop", "cmd=bzpopmin",
 pub(super) struct SourceServer {
     pub(super) url: RedisUrl,
     connection: Option<RedisSourceConnection>,
-    /// The process that has first answered. Its address may lead elsewhere after the switch, and a restart ends its ban.
+    /// The process that has first answered. Its address may lead elsewhere after the switch, and a restart ends its
+    /// ban.
     run_id: Option<String>,
 }
 
@@ -94,7 +95,8 @@ impl SourceServer {
         }
     }
 
-    /// Checks that the user may ban the server's writes. Returns the value of [`WRITE_BAN_SETTING`] that would undo that.
+    /// Checks that the user may ban the server's writes. Returns the value of [`WRITE_BAN_SETTING`] that would undo
+    /// that.
     pub(super) fn check_can_ban_writes(&mut self) -> io::Result<String> {
         // Writing the ban's own setting back could undo what another cut-over has just set.
         let lag = self.setting(LAG_SETTING)?;

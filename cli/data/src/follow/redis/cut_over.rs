@@ -8,8 +8,9 @@
 //!   open the cluster | switch | disconnect the clients | end the pause
 //! ```
 //!
-//! Only the [write ban](super::control) keeps writes from being lost, and nothing here lifts it. So both sides never take writes
-//! at once, wherever the process is killed. A repeat goes on from the last line if it finds the checkpoint taken.
+//! Only the [write ban](super::control) keeps writes from being lost, and nothing here lifts it. So both sides never
+//! take writes at once, wherever the process is killed. A repeat goes on from the last line if it finds the checkpoint
+//! taken.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and this thread may block")]
 
@@ -69,7 +70,7 @@ pub(super) struct CutOver {
     pub(super) quiet: bool,
     pub(super) write_ban: u32,
     /// Whether an earlier cut-over has banned a master's writes.
-    pub(super) was_write_band: bool,
+    pub(super) had_write_ban: bool,
     /// Set once this process's replicator has failed.
     pub(super) is_cancelled: Arc<AtomicBool>,
 }
@@ -86,8 +87,8 @@ struct ConnectedMaster {
 
 impl CutOver {
     pub(super) fn run(mut self) -> Result<BackupOutput, CliError> {
-        let was_write_band = self.was_write_band;
-        let failed = |error: io::Error| if was_write_band { interrupted(&error, "0") } else { refused(&error) };
+        let had_write_ban = self.had_write_ban;
+        let failed = |error: io::Error| if had_write_ban { interrupted(&error, "0") } else { refused(&error) };
         self.wait_for_whole_copy().map_err(failed)?;
         let mut masters = self.connect().map_err(failed)?;
         let mut comparison = self.compare_while_written(&mut masters).map_err(failed)?;

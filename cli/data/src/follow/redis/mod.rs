@@ -116,17 +116,7 @@ impl FollowFlags {
                 "leave out the database, or use `steadfast import`",
             ));
         }
-        let unreachable = |error: std::io::Error| {
-            let advice = if error.kind() == std::io::ErrorKind::PermissionDenied {
-                format!("give the password in REDISCLI_AUTH or in the URL, of a user that has {RIGHTS}")
-            } else if let Some(advice) = certificate_advice(&error) {
-                advice.to_owned()
-            } else {
-                "check that redis-cli can reach it from here. If it is gone for good, a cluster that follows it takes no \
-                 writes until `steadfast cluster promote --force`".to_owned()
-            };
-            CliError::usage(format!("{}: {error}", url.name), advice)
-        };
+        let unreachable = |error| unreachable_source(&url, &error);
         let mut source = RedisSource::discover(&url, self.master.as_deref()).map_err(unreachable)?;
         let masters = source.masters().map_err(unreachable)?;
         let client = build_client(globals)?;
@@ -145,7 +135,7 @@ impl FollowFlags {
             switch: self.switch.clone(),
             quiet: globals.quiet,
             write_ban: write_ban_for(&client.cluster_id().await?.unwrap_or_default()),
-            was_write_band: write_bans.iter().any(Option::is_some),
+            had_write_ban: write_bans.iter().any(Option::is_some),
             is_cancelled: Arc::default(),
         };
         let is_ban_for_us = write_bans.iter().all(|it| *it == Some(cut_over.write_ban));
@@ -159,7 +149,7 @@ impl FollowFlags {
         // Else a restarted service would fill a cluster that serves, and happens to be empty, with old keys.
         let is_ban_for_another =
             write_bans.iter().flatten().any(|it| ![cut_over.write_ban, UNNAMED_WRITE_BAN].contains(it));
-        if is_ban_for_another || seen.is_none() && cut_over.was_write_band {
+        if is_ban_for_another || seen.is_none() && cut_over.had_write_ban {
             let which = if is_ban_for_another {
                 "another"
             } else if is_ban_for_us {
@@ -219,7 +209,7 @@ impl FollowFlags {
         seen: Option<&Checkpoint>,
         cut_over: &CutOver,
     ) -> Result<(), CliError> {
-        let is_new_cut_over = self.cut_over && !cut_over.was_write_band;
+        let is_new_cut_over = self.cut_over && !cut_over.had_write_ban;
         for master in masters {
             preflight::check_master(&master.url, !cut_over.quiet && !self.cut_over)?
                 .iter()
@@ -395,6 +385,19 @@ fn positions_for_resync(
         }
     }
     Ok(positions)
+}
+
+fn unreachable_source(url: &RedisUrl, error: &std::io::Error) -> CliError {
+    let advice = if error.kind() == std::io::ErrorKind::PermissionDenied {
+        format!("give the password in REDISCLI_AUTH or in the URL, of a user that has {RIGHTS}")
+    } else if let Some(advice) = certificate_advice(error) {
+        advice.to_owned()
+    } else {
+        "check that redis-cli can reach it from here. If it is gone for good, a cluster that follows it takes no writes \
+         until `steadfast cluster promote --force`"
+            .to_owned()
+    };
+    CliError::usage(format!("{}: {error}", url.name), advice)
 }
 
 /// Whether a cut-over to this cluster, which has banned all masters' writes, has also got their last changes into it.
