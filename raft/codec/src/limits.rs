@@ -229,7 +229,8 @@ pub const OUTCOMES_BYTES_MAX: usize = 16 << 20;
 pub const TURN_WAIT_MAX: Duration = Duration::from_millis(2);
 /// A shard waits for clients at most 1/N of the last entry's latency, within the precision of a millisecond timer.
 pub const TURN_WAIT_DIVISOR: u32 = 2;
-/// Reads in one quorum check, or writes in one [`SPARE_FOLLOWER_PERIOD`], from which a node counts as busy, and batches more.
+/// Reads in one quorum check, or writes in one [`SPARE_FOLLOWER_PERIOD`], from which a node counts as busy, and batches
+/// more.
 pub const BUSY_REQUESTS_MIN: usize = 8;
 /// Most linearizable reads of a shard that wait for their confirmation.
 pub const READS_WAITING_MAX: usize = 8_192;
@@ -447,8 +448,8 @@ pub const SEGMENT_BYTES_MIN: u64 = 16 << 20;
 pub const SEGMENTS_MAX_HIGHEST: usize = 4_096;
 
 /// Returns the segment count past which shards that pin the oldest must snapshot, unless the setting says otherwise: 32,
-/// or room for a quarter of the data. A snapshot of every shard takes longer the more data there is, and the log must hold
-/// what is written meanwhile.
+/// or room for a quarter of the data. A snapshot of every shard takes longer the more data there is, and the log must
+/// hold what is written meanwhile.
 pub fn default_segments_max(data_bytes: u64, segment_bytes: u64) -> usize {
     usize::try_from(data_bytes / 4 / segment_bytes).unwrap_or(usize::MAX).clamp(32, SEGMENTS_MAX_HIGHEST)
 }

@@ -102,7 +102,8 @@ pub struct NodeTuning {
     pub scrub_interval: Duration,
     /// Whether an upgrade waits for the operator to finish it.
     pub holds_upgrade: bool,
-    /// Reads in one quorum check, or writes in one period, from which the node batches more. Simulations, with few clients, lower it.
+    /// Reads in one quorum check, or writes in one period, from which the node batches more. Simulations, with few
+    /// clients, lower it.
     pub busy_requests_min: usize,
 }
 

@@ -41,6 +41,8 @@ enum Interruption {
 }
 
 impl StateMachineAdapter {
+    /// Applies entries in order. openraft passes only committed ones, which a majority of the replicas has on disk. On
+    /// the leader that has proposed it, an entry comes with a responder, which takes its replies to the clients.
     pub(super) async fn apply_all(
         &self,
         entries: impl Stream<Item = io::Result<EntryResponder<OpenraftTypeConfig>>> + Unpin,
@@ -50,11 +52,13 @@ impl StateMachineAdapter {
         while let Some(batch) = batches.next().await {
             let mut batch = batch.into_iter();
             while 0 < batch.len() {
+                // A long backlog must not keep this thread from its other shards and connections.
                 if limits::QUICK_STEPS_MAX <= steps {
                     steps = 0;
                     tokio::task::yield_now().await;
                 }
-                match self.apply_fast_entries(&mut batch, &mut steps)? {
+
+                match self.apply_quick_entries(&mut batch, &mut steps)? {
                     Some(Interruption::SlowEntry(slow)) => {
                         self.do_long_work(Box::pin(self.apply_slow_entry(*slow))).await?
                     }
@@ -68,13 +72,17 @@ impl StateMachineAdapter {
 
     /// Applies entries directly on the async runtime, until `steps`, their estimated work, reaches
     /// `limits::QUICK_STEPS_MAX`.
-    fn apply_fast_entries(
+    fn apply_quick_entries(
         &self,
         batch: &mut impl ExactSizeIterator<Item = io::Result<EntryResponder<OpenraftTypeConfig>>>,
         steps: &mut u64,
     ) -> io::Result<Option<Interruption>> {
-        let (mut responses, mut interruption, mut bytes) = (Vec::new(), None, 0);
-        let (mut content, began) = (self.replica.write_content(), Instant::now());
+        let mut responses = Vec::new();
+        let mut interruption = None;
+        let mut bytes = 0;
+        // Readers take the same lock, so they see each entry whole or not at all.
+        let mut content = self.replica.write_content();
+        let began = Instant::now();
         while *steps < limits::QUICK_STEPS_MAX
             && let Some(item) = batch.next()
         {
@@ -82,6 +90,8 @@ impl StateMachineAdapter {
             if Mutant::SnapshotMissesLast.is_enabled() {
                 self.snapshots.mutant_save_previous_state(content.state.clone());
             }
+
+            // Nothing may take long under the lock: neither much work, nor a follower's wait for memory.
             let entry = committed.command_batch().inspect(|entry| content.state.prefetch(entry));
             let entry_steps = entry.map_or(1, |entry| content.state.estimate_steps(entry));
             let lacks_room = |entry| self.replica.headroom.lacks_room_for(&content.state, entry, entry_steps);
@@ -89,26 +99,32 @@ impl StateMachineAdapter {
                 interruption = Some(Interruption::SlowEntry(Box::new((committed, responder))));
                 break;
             }
+
             *steps += entry_steps;
             bytes += committed.bytes;
             let indirect_bytes = entry.map_or(0, |entry| retained_indirectly(&content.state, entry));
             let ApplyOutcome { replies, mut changes } = self.replica.apply_entry(&committed, &mut content);
+
+            // Every replica records the outcomes, since the next leader may be asked for them.
             if responder.is_some() {
                 self.replica.note_changes_as_leader(&mut changes, &content.state);
             }
             self.replica.hashes.keep_if_asked(&committed, &content);
             self.replica.record_outcomes(&committed, &replies);
             self.replica.wake_watchers_and_update_usage(&committed, &content, changes);
+
+            // While memory is short, a leader pauses before its next proposal, and a follower here.
             if let Some(responder) = responder {
                 responses.push((responder, replies));
             } else if self.replica.may_pause(&content.state)
-                && let Some(pause) =
-                    committed.command_batch().and_then(|it| self.replica.headroom.pause_after(it, indirect_bytes))
+                && let Some(pause) = entry.and_then(|it| self.replica.headroom.pause_after(it, indirect_bytes))
             {
                 interruption = Some(Interruption::Pause(pause));
                 break;
             }
         }
+
+        // Clients get their replies last, so that any read which follows a reply finds the write.
         let progress = ApplyProgress::from_content(&content);
         // Unlock first: waiters lock the content while they hold the progress value.
         drop(content);
@@ -126,6 +142,7 @@ impl StateMachineAdapter {
             drop(timeout(headroom::APPLY_WAIT_MAX, headroom::wait_while(lacks_room)).await);
         }
         let (replica, began, bytes) = (Arc::clone(&self.replica), Instant::now(), committed.bytes);
+
         // Only this task changes the content, so the copy stays current.
         let mut content: AppliedReplicaState = replica.read_content().clone();
         let has_clients = responder.is_some();
@@ -141,6 +158,7 @@ impl StateMachineAdapter {
             Ok::<_, io::Error>((ApplyProgress::from_content(&content), replies, before))
         };
         let (progress, replies, before) = self.replica.blocking_thread().run(apply).await?;
+
         TaskFamily::current().add_busy_time(began.elapsed());
         self.replica.blocking_thread().drop_in_background(before);
         self.publish_progress_and_reply(progress, began, bytes, responder.map(|responder| (responder, replies)));

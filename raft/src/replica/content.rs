@@ -104,11 +104,15 @@ impl AppliedReplicaState {
         committed: &CommittedEntry,
         marked_revision: Option<Revision>,
     ) -> ApplyOutcome {
+        debug_assert!(
+            self.position.is_none_or(|last| last.index + 1 == committed.position().index),
+            "entries are applied in order, each once"
+        );
         if let CommittedPayload::Membership(membership) = &committed.change {
             self.membership.clone_from(membership);
         }
         self.position = Some(committed.position());
-        committed.command_batch().map(|entry| self.state.apply_after_mark(entry, marked_revision)).unwrap_or_default()
+        committed.command_batch().map(|entry| self.state.apply_entry(entry, marked_revision)).unwrap_or_default()
     }
 }
 

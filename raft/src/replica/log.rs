@@ -146,6 +146,8 @@ impl RaftLogStorage<OpenraftTypeConfig> for RaftLogStore {
         Ok(self.log.state().committed.map(to_raft_log_id))
     }
 
+    /// Queues entries for the log's writer, and returns. openraft counts this replica towards their majority, or
+    /// answers the leader, only once `flushed` is called after the sync.
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<OpenraftTypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = RaftEntry> + OptionalSend,

@@ -59,12 +59,15 @@ pub struct VoteConfirmRequest {
     term: LeaderTerm,
 }
 
-/// Confirms the reads of all shards that this node leads, in checks, until the node stops.
+/// Confirms the reads of all shards that this node leads, until the node stops.
 pub fn run_read_confirmer(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let quickest = Mutex::new(None);
-        let (mut asking, mut late) = (FuturesUnordered::new(), FuturesUnordered::new());
+        // Checks that are `late` no longer count towards the limit, so a silent peer holds up only the reads in them.
+        let mut asking = FuturesUnordered::new();
+        let mut late = FuturesUnordered::new();
         loop {
+            // Drive the checks that run, until a read waits and another check may begin.
             let overlaps = router.ctx.are_peers_far() && !Mutant::ReadJoinsSentCheck.is_enabled();
             let checks_max = if overlaps { OVERLAPPING_CHECKS_MAX } else { 1 };
             tokio::select! {
@@ -78,6 +81,9 @@ pub fn run_read_confirmer(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> 
                 Some(()) = late.next() => continue,
                 () = router.replicas.wait_until_a_read_is_queued(), if asking.len() < checks_max => {}
             }
+
+            // Take the reads first, and only then ask. An answer from before a read's arrival would prove nothing for
+            // it.
             let taken = router.replicas.take_pending_reads(checks_max);
             if !taken.is_empty() {
                 asking.push(NodeQuorumCheck::new(&router, taken).query_peers(&router, &quickest));
@@ -86,7 +92,7 @@ pub fn run_read_confirmer(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> 
     })
 }
 
-/// One quorum check, for the reads that were taken before it was sent.
+/// The quorum checks of a node's shards that are sent together, for the reads that were taken before.
 struct NodeQuorumCheck {
     /// Groups that no majority has confirmed yet.
     undecided: Vec<(ReadBatch, QuorumCheck)>,
@@ -104,6 +110,7 @@ struct NodeQuorumCheck {
 type VoteConfirmRequests = Vec<VoteConfirmRequest>;
 
 impl NodeQuorumCheck {
+    /// Prepares each peer's questions. A new leader that has not yet applied an entry of its term is left to openraft.
     fn new(router: &RequestRouter, taken: Vec<ReadBatch>) -> Self {
         let deadline =
             Instant::now() + router.ctx.allow_for_round_trips(router.ctx.config.settings.timers().reply_timeout());

@@ -153,6 +153,9 @@ impl RequestRouter {
         attempt: Attempt<'_>,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let Attempt { target, deadline, .. } = attempt;
+
+        // Learn the leader's term, and an index that is committed: the write can only be logged in that term, and
+        // later.
         if self.is_about_to_open(attempt) {
             return Err(ServeAttemptError::Retry(None));
         }
@@ -162,6 +165,8 @@ impl RequestRouter {
         let (Some(shard), Some(sent_after)) = (target.shard, self.leader_for(attempt).await) else {
             return Err(ServeAttemptError::Retry(None));
         };
+
+        // Send the write under a new tag. Nearly always, that ends with its result or with a refusal.
         let pending = self.pending_writes.begin(self.ctx.node_id(), shard);
         let tagged = TaggedWrite { shard, tag: TermTag { term: sent_after.term, tag: pending.tag }, request };
         let attempt = Attempt { leader_hint: Some(sent_after.term.leader.node()), ..attempt };
@@ -169,6 +174,8 @@ impl RequestRouter {
             Err(ServeAttemptError::Failed(RequestError::Unknown(doubt))) => doubt,
             result => return result,
         };
+
+        // The write may or may not be applied, so sending it again could make it count twice. Ask for its outcome.
         let deadline = self.ctx.stalls.extend(attempt.started, deadline);
         if deadline <= Instant::now() {
             return Err(doubt.into());
@@ -178,12 +185,14 @@ impl RequestRouter {
         }
         let query = OutcomeQuery { shard, id: pending.tag.id, sent_after };
         let outcome = match self.send(&query, ForwardingMode::Proxy, deadline).await {
+            // The leader has started from a later snapshot, but a follower may have applied the write itself.
             Ok(WriteOutcome::Forgotten) => {
                 let patience = self.ctx.allow_for_round_trips(self.ctx.config.settings.election_min);
                 let soon = deadline.min(Instant::now() + patience);
                 Box::pin(self.ask_all_replicas(query, soon)).await.or(Some(WriteOutcome::Forgotten))
             }
             Ok(outcome) => Some(outcome),
+            // The shard was split or merged. Its children know nothing of the tag, but its former replicas may.
             Err(_) if self.ctx.with_cluster_map(|map| map.is_past_shard(shard)) => {
                 if Mutant::OutcomeFromChild.is_enabled() {
                     return Err(ServeAttemptError::Retry(None));
@@ -192,6 +201,7 @@ impl RequestRouter {
             }
             Err(_) => None,
         };
+
         match outcome {
             Some(WriteOutcome::Applied(response)) => Ok(response),
             Some(WriteOutcome::NotApplied) => Err(ServeAttemptError::Retry(None)),
@@ -295,12 +305,16 @@ impl ShardRequest for OutcomeQuery {
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        // The write may still be on its way, so revoke its tag first.
         shard.write_outcomes().revoke(self.id);
+
+        // Once an empty entry is applied, so is every entry that could hold the write.
         let nothing = LogCommand::Write(WriteRequest::batch(Vec::new(), [], BatchExecutionContext::default()));
         // Even a shard that is overloaded is asked again: the alternative is an unknown outcome.
         let barrier = router.propose(shard, nothing, None, deadline).await.ok();
         let term = barrier.map(|it| it.term).filter(|term| self.sent_after.term <= *term);
         let term = term.ok_or(ServeAttemptError::Retry(None))?;
+
         let outcome = shard.write_outcomes().find(self.id, self.sent_after);
         Ok(outcome.map(|(result, applied, log_time)| {
             let header = router.leader_header(shard, term, applied, log_time);

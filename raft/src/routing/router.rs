@@ -63,7 +63,9 @@ struct DiskFullLeaders {
 }
 
 impl RequestRouter {
-    /// Does what [`Self::send`] does, without a box. Each crate that calls it compiles it again.
+    /// Takes a request to its shard's leader, and tries again until it is answered or its deadline has passed.
+    ///
+    /// [`Self::send`] does the same in a box. Without that, each crate that calls it compiles it again.
     pub async fn route_and_serve_with_retries<R: ShardRequest>(
         &self,
         request: &R,
@@ -71,9 +73,12 @@ impl RequestRouter {
         mut deadline: Instant,
     ) -> Result<R::Response, RequestError> {
         let started = Instant::now();
-        let (mut told, mut tries, mut pause) = (None, 0, RETRY_BACKOFF_MIN);
+        let mut leader_hint = None;
+        let mut tries = 0;
+        let mut pause = RETRY_BACKOFF_MIN;
         let mut full = DiskFullLeaders::default();
         loop {
+            // Look the shard up for each attempt: a split or merge may have come between.
             let target = self.resolve_target(request.destination());
             if target.table.has_resharded() && is_misplaced(request, &target.table) {
                 let shard = target.shard.unwrap_or(ShardId::META);
@@ -82,12 +87,17 @@ impl RequestRouter {
             if tries == 0 {
                 request.count_arrival(self, &target, route);
             }
-            let attempt = Attempt { target: &target, route, leader_hint: told, tries, started, deadline };
-            let leader = match request.attempt(self, attempt).await {
+
+            // Try once. Only what cannot count twice goes on: a request that was not applied, or that is safe to
+            // resend.
+            let attempt = Attempt { target: &target, route, leader_hint, tries, started, deadline };
+            let named_leader = match request.attempt(self, attempt).await {
                 Ok(response) => return Ok(response),
+                Err(ServeAttemptError::Retry(leader)) => leader,
                 Err(ServeAttemptError::Failed(RequestError::Unknown(_))) if request.is_safe_to_resend() => {
                     target.group().and_then(|group| self.remote_leaders.recent_leader(group))
                 }
+                // These two stop short of the deadline, so that the client learns the true cause.
                 Err(ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::DiskFull { node })))
                     if Instant::now() + RETRY_BACKOFF_MAX < deadline
                         && self.should_await_disk_full_handoff(&target, node, &mut full) =>
@@ -100,17 +110,20 @@ impl RequestRouter {
                     None
                 }
                 Err(ServeAttemptError::Failed(error)) => return Err(self.record_memory_refusal(error)),
-                Err(ServeAttemptError::Retry(leader)) => leader,
             };
+
+            // Give up at the deadline. If this process was paused meanwhile, the request gets a little more time.
             deadline = self.ctx.stalls.extend(started, deadline);
             let now = Instant::now();
             if deadline <= now {
                 return Err(RequestError::NotApplied(self.deadline_refusal(&target, started)));
             }
             tries += 1;
-            // What somebody says is followed at once, but not twice in a row.
-            let is_news = target.local_replica.is_none() && leader.is_some() && told.is_none();
-            told = leader;
+
+            // Follow a hint at once, but not twice in a row: two nodes may name each other. Otherwise wait for a
+            // change.
+            let is_news = target.local_replica.is_none() && named_leader.is_some() && leader_hint.is_none();
+            leader_hint = named_leader;
             if !is_news {
                 let until = deadline.min(now + pause);
                 let changed = tokio::time::timeout_at(until, Box::pin(self.wait_for_route_change(&target))).await;
@@ -188,6 +201,8 @@ impl RequestRouter {
         attempt: Attempt<'_>,
     ) -> AttemptResult<R::Response> {
         let Attempt { target, route, deadline, .. } = attempt;
+
+        // A stale read need not wait for a split or merge to end.
         if request.allows_any_replica()
             && let Some(relative) = self.relative_with_slot(target, request.destination())
             && let deadline = deadline.min(Instant::now() + RETRY_BACKOFF_MAX)
@@ -195,6 +210,9 @@ impl RequestRouter {
         {
             return Ok(response);
         }
+
+        // Serve the request here if this replica believes that it leads. It may be wrong: a write then does not commit,
+        // and a read's quorum check fails.
         let destination = match (&target.local_replica, route) {
             (None, _) if self.is_about_to_open(attempt) => None,
             (Some(shard), _) if request.allows_any_replica() => return request.serve(self, shard, deadline).await,
@@ -210,6 +228,8 @@ impl RequestRouter {
                 self.pick_forward_node(attempt)
             }
         };
+
+        // Otherwise forward it, once a leader is known.
         let (group, node) = destination.ok_or(ServeAttemptError::Retry(None))?;
         self.forward_to_node(group, node, request, attempt).await
     }
@@ -278,6 +298,7 @@ impl RequestRouter {
         Some((group, hint.or_else(|| nodes.get(tries % nodes.len().max(1)).copied())?))
     }
 
+    /// Sends a request to a peer, and waits for its answer. `Retry` means that the peer has not run the request.
     async fn forward_to_node<R: ShardRequest>(
         &self,
         group: GroupId,
@@ -290,9 +311,13 @@ impl RequestRouter {
         let Some(peer) = self.ctx.transport().peer(node) else {
             return Err(ServeAttemptError::Retry(None));
         };
+
+        // A read takes this replica's vote along, which may spare the leader its quorum check.
         let sends_vote = request.sends_vote() && target.table.cluster_map().release().has(Feature::VotesWithReads);
         let sender_vote = target.local_replica.as_ref().filter(|_| sends_vote).and_then(Shard::stored_vote);
         let mut body = forward::encode_request(request, RequestHeader { time_left, sender_vote });
+
+        // The peer runs a request only when its last piece arrives, so a failure before that is safe to retry.
         if BODY_BYTES_MAX < body.len() {
             let last = Box::pin(tokio::time::timeout_at(deadline, send_all_but_last_piece(&peer, group, body))).await;
             body = last.ok().flatten().ok_or(ServeAttemptError::Retry(None))?;
@@ -300,6 +325,8 @@ impl RequestRouter {
         let Ok(waiting) = peer.request(PeerRequestKind::Forward, group, body) else {
             return Err(ServeAttemptError::Retry(None));
         };
+
+        // The request is on its way. Without the peer's answer, its outcome is unknown from here on.
         let mut waiting = std::pin::pin!(waiting);
         let answer = loop {
             let until = (deadline + FORWARD_GRACE).min(Instant::now() + HUNG_LEADER_POLL);
@@ -322,6 +349,7 @@ impl RequestRouter {
                 Err(_elapsed) => {}
             }
         };
+
         match forward::decode_response(request, answer) {
             Ok(verdict) => {
                 let mut response = verdict?;

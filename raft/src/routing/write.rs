@@ -196,7 +196,7 @@ impl RequestRouter {
         if request.has_scripts() {
             return Box::pin(self.propose_write_with_scripts(shard, request, tag, deadline)).await;
         }
-        self.write(shard, request.clone(), tag, deadline).await
+        self.propose_write(shard, request.clone(), tag, deadline).await
     }
 
     /// Gives scripts a brief run, and the full time only once they are known to end. A script that meets a slot locked
@@ -212,7 +212,7 @@ impl RequestRouter {
         loop {
             let mut attempt = request.clone().with_script_time(script_time.clone());
             attempt.batch_options_mut().expect("scripts go in batches").has_met_lock = has_met_lock;
-            let response = self.write(shard, attempt, tag, deadline).await?;
+            let response = self.propose_write(shard, attempt, tag, deadline).await?;
             if response.body.was_undone_by(FailureKind::Slow) {
                 match shard.try_slow_scripts(request, deadline).await {
                     Ok(TrialVerdict::Run(time)) => script_time = time,
@@ -228,7 +228,8 @@ impl RequestRouter {
         }
     }
 
-    async fn write(
+    /// Logs a write, and turns what the state machine has made of it into a response.
+    async fn propose_write(
         &self,
         shard: &Shard,
         request: WriteRequest,
@@ -236,12 +237,17 @@ impl RequestRouter {
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let started = Instant::now();
+
+        // A shard that is about to be split or merged must run out of locks, so it takes no new commit across shards.
         let is_share = request.modifiers().direct.is_some();
         if is_share && self.ctx.routing_table().is_draining(shard.group().shard) {
             return Err(overloaded_error(InflightLimitKind::Commits));
         }
+
         let AppliedProposal { reply: LogCommandReply { result, applied, log_time }, term, proposed_at } =
             self.propose(shard, LogCommand::Write(request), tag, deadline).await?;
+
+        // The entry is committed and applied. With any result but the first, the state has refused the write.
         let body = match result {
             LogCommandResult::Write(result) => result,
             LogCommandResult::Locked if is_share => return Err(overloaded_error(InflightLimitKind::Locks)),
@@ -255,6 +261,7 @@ impl RequestRouter {
                 unreachable!("no write has these results")
             }
         };
+
         let header = self.leader_header(shard, term, applied, log_time);
         let stages = Some(WriteTimings { queue: proposed_at - started, commit: proposed_at.elapsed() });
         Ok(ShardResponse { header, guarantee: FreshnessGuarantee::Linearizable, stages, body })
@@ -280,6 +287,7 @@ impl RequestRouter {
         }
     }
 
+    /// Admits a command, and waits until it is committed and applied.
     pub(super) async fn propose(
         &self,
         shard: &Shard,
@@ -291,6 +299,8 @@ impl RequestRouter {
         if shard.is_sealed() {
             return Err(ServeAttemptError::Retry(None));
         }
+
+        // Reserve memory and log space now: every replica must apply a committed entry, whether it has room or not.
         let _growth = self.replicas.reserve_growth(shard, &command, deadline).await?;
         let unblocks_keys = matches!(
             command,
@@ -298,6 +308,8 @@ impl RequestRouter {
                 | LogCommand::Meta(MetaCommand::Seal(_) | MetaCommand::AlignedSeal { .. })
         );
         let room = self.reserve_log(codec::command_encoded_len(&command), unblocks_keys)?;
+
+        // The error tells the client whether it may repeat the command. Only the last three leave that unknown.
         shard.write(command, tag, room, deadline).await.map_err(|error| match error {
             ProposalError::Locked => overloaded_error(InflightLimitKind::Locks),
             ProposalError::Paused => overloaded_error(InflightLimitKind::Commits),

@@ -157,6 +157,7 @@ impl WalSegmentAppender {
     /// Seals the buffered batch, recording `oldest_needed` in its header.
     fn seal_batch(&mut self, oldest_needed: SegmentId) {
         assert!(!self.has_unwritten_batch, "a batch takes the place of one that was not written");
+        debug_assert!(oldest_needed <= self.segment, "a batch needs its own segment (invariant 4)");
         let header = WalBatchHeader {
             directory: self.id,
             segment: self.segment,

@@ -131,6 +131,7 @@ impl WalWriter {
     fn run(mut self) -> io::Result<()> {
         self.wakeup.thread.get_or_init(std::thread::current);
         loop {
+            // Take the next request. While the last sync ran, the queue has usually filled.
             let item = match self.next_request_or_preallocate()? {
                 Some(item) => item,
                 None => match self.queue.blocking_recv() {
@@ -141,6 +142,8 @@ impl WalWriter {
                     None => return self.shutdown(),
                 },
             };
+
+            // Write it with all records that are queued behind it, of whichever shard. A full disk is waited out.
             self.wakeup.is_signalled.store(false, Ordering::SeqCst);
             let drains_queue = matches!(item, WalWriterRequest::Record(..));
             self.handle_request(item);
@@ -149,6 +152,8 @@ impl WalWriter {
                 sleep_before_retry();
                 call = self.begin_disk_call();
             }
+
+            // One sync makes the whole batch durable.
             if self.sync_and_notify(call)? {
                 // The marker and commit hints would each cost a write, so both go with the next entries.
                 if drains_queue && self.carried_over.is_none() {
@@ -338,9 +343,15 @@ impl WalWriter {
         } else if !self.callbacks.is_empty() || self.tail.has_segments_to_release() {
             self.tail.fsync_and_retire_old_segments()?;
             call.end_as_sync();
+            debug_assert!(
+                self.records.is_empty() && self.tail.synced == self.tail.sequence,
+                "a callback runs only after its batch is written and synced (invariant 2)"
+            );
             self.callbacks.drain(..).for_each(|done| done());
             has_synced = true;
         }
+
+        // Upkeep comes after the callbacks, so that no client waits for it.
         let _call = self.begin_disk_call();
         self.preallocate_ahead()?;
         self.publish_space_and_snapshot_due()?;

@@ -49,8 +49,9 @@ pub enum FollowRequest {
     CountKeys,
     /// Opens the cluster to clients, with revisions above any that a source can have that has reached this one.
     End(Revision),
-    /// A batch of a restore: of the `attempt` that holds the cordon, or else into a cluster that serves. If it begins with a
-    /// checkpoint, it is applied as a `Replay` is. Otherwise each shard applies its calls, perhaps repeatedly. Since 0.5.
+    /// A batch of a restore: of the `attempt` that holds the cordon, or else into a cluster that serves. If it begins
+    /// with a checkpoint, it is applied as a `Replay` is. Otherwise each shard applies its calls, perhaps repeatedly.
+    /// Since 0.5.
     Load {
         attempt: Option<u64>,
         calls: Vec<RedisCall>,

@@ -5,8 +5,8 @@
 //!   finish   settings | record it as complete | lower the cordon in shard 0, then in the others
 //! ```
 //!
-//! Each start takes the [cordon](RestoreCordon) over, so the shards refuse whatever earlier attempts still send. Any step
-//! may be interrupted: leaders copy the cordon from shard 0 by themselves, and a repeat goes by the record there.
+//! Each start takes the [cordon](RestoreCordon) over, so the shards refuse whatever earlier attempts still send. Any
+//! step may be interrupted: leaders copy the cordon from shard 0 by themselves, and a repeat goes by the record there.
 //!
 //! Settings come last, so that no quota or default TTL changes a key on its way in.
 
@@ -187,8 +187,8 @@ impl<'a> AdminHandle<'a> {
                 if start.is_renewal && before.holder != Some(start.holder) {
                     return Err(SUPERSEDED.into());
                 }
-                // A mistake neither closes a cluster that serves, nor stops another restore. But a cordon that a failed start or
-                // finish has left must come down.
+                // A mistake neither closes a cluster that serves, nor stops another restore. But a cordon that a failed
+                // start or finish has left must come down.
                 if !before.is_up() || map.restore().is_some_and(|record| !record.is_complete) {
                     self.check_empty(map, start.backup, deadline).await?;
                 }

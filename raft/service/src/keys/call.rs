@@ -26,6 +26,8 @@ impl<'a> KeysHandle<'a> {
             if calls.iter().any(RedisCall::is_write) {
                 return self.log_calls(calls, deadline).await;
             }
+
+            // Reads get the same checks as writes, but bypass the log.
             self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
             self.node.commands().check_calls_supported(calls.iter())?;
             self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
@@ -50,6 +52,7 @@ impl<'a> KeysHandle<'a> {
             let count = calls.iter().take_while(|call| call.reply_bytes_max() == 0).count().max(1);
             return Box::pin(self.log_calls(&mut calls[..count].to_vec(), deadline)).await;
         }
+
         // Reads that exceed a frame cannot be forwarded. A replica here serves them, or else the log.
         let stays_here = self.node.forwarding == ForwardingMode::Proxy
             && limits::FRAME_BYTES_MAX / 2 < calls.iter().map(RedisCall::encoded_bytes).sum();

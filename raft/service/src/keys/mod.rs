@@ -1,4 +1,5 @@
-//! The two ways to keys: [`KeysHandle::write`], which every write of every protocol takes, and [`KeysHandle::get`].
+//! Reads and writes of keys. Every write of every protocol comes through [`KeysHandle::write`]'s checks. Most commands
+//! of the Redis port first join a [round](rounds), and come as one request.
 
 use std::borrow::BorrowMut;
 use std::time::Duration;
@@ -117,6 +118,7 @@ impl<'a> KeysHandle<'a> {
         Box::pin(async move { self.write_with(request.borrow_mut(), LargeReply::Allowed, deadline).await })
     }
 
+    /// Checks a request, runs it on its shards, and does what its result leaves to this node.
     fn write_with(
         self,
         request: &'a mut WriteRequest,
@@ -124,6 +126,7 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
         runtime::box_in_place(|| async move {
+            // During an upgrade, log nothing that a replica of the older release could not apply.
             if request.batch_options().is_some() {
                 self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
                 self.node.commands().check_calls_supported(request.calls())?;
@@ -137,11 +140,17 @@ impl<'a> KeysHandle<'a> {
             if request.is_transaction_across_slots() {
                 self.node.require(Feature::CrossShardRequests, deadline).await?;
             }
+
+            // Check the user's rights. A script's calls are known only when it runs, so it takes the rights along.
             let script_rights = self.node.authorize(|rights| {
                 rights.check_request(request)?;
                 Ok(request.has_scripts().then(|| rights.clone()))
             })?;
+
+            // A delayed flush that is due must run first, or it would delete this write.
             self.wait_for_due_flush(deadline).await?;
+
+            // Send the request. After a split or merge it is placed again, but only if it was not applied.
             self.fill_batch_options(request, script_rights.flatten());
             let (mut response, spans_shards) = retry_misplaced!(
                 self.node,
@@ -152,6 +161,8 @@ impl<'a> KeysHandle<'a> {
                 },
                 after = RequestError::NotApplied(_)
             )?;
+
+            // Scripts may run several times before they commit, so what they publish is sent only now.
             if request.has_scripts() {
                 self.report_script_calls(&mut response.body);
                 self.report_script_reads(request, &mut response.body);
@@ -159,6 +170,7 @@ impl<'a> KeysHandle<'a> {
             }
             self.node.count_idempotency_record(request, &response.body);
             check_not_refused(&response.body)?;
+
             // An idempotency record may be of a request that spanned shards before they were merged.
             let is_of_coordinator =
                 spans_shards || matches!(response.body.results(), [KeyCommandResult::OfShard { .. }]);
@@ -211,7 +223,8 @@ impl<'a> KeysHandle<'a> {
             // A split has come between the clients of a round, none of which needs a commit across shards.
             return Err(RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Commits }));
         }
-        let mut spans_shards = is_placed_across_shards;
+
+        // Large writes take turns, which leaves the shards time for other clients.
         let bytes = request.encoded_len();
         let bulk_turn = if let Some(wait_max) = self.bulk_wait_max(request, bytes) {
             Some(Box::pin(self.inner.bulk_writes.wait_for_turn(wait_max, deadline)).await)
@@ -219,9 +232,12 @@ impl<'a> KeysHandle<'a> {
             self.inner.bulk_writes.count_small_write();
             None
         };
+
+        let mut spans_shards = is_placed_across_shards;
         let mut large_reply_turn = None;
         let mut has_longest_deadline = false;
         loop {
+            // Most requests have one shard, and fit into one entry.
             let mut response = if spans_shards {
                 Box::pin(self.write_across_shards(request, deadline)).await?
             } else if bytes <= limits::VALUE_BYTES_MAX {
@@ -229,6 +245,9 @@ impl<'a> KeysHandle<'a> {
             } else {
                 Box::pin(self.write_large(request, deadline)).await?
             };
+
+            // An undone request has changed nothing, so it may run again: across shards if a script has used other
+            // shards' keys, with more time, or with room for a larger reply.
             untyped::restore_undone(&mut response.body, request);
             if response.body.was_undone_by(FailureKind::OtherShards) && !spans_shards {
                 self.node.commands().note_rerouted_scripts(request);

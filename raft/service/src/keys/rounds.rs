@@ -159,12 +159,13 @@ impl<'a> KeysHandle<'a> {
         let bytes = client.summaries.iter().map(|it| it.encoded_bytes).sum();
         let kind = self.round_kind(client, bytes, consistency)?;
         let thread = self.inner.rounds.0.get(runtime::current_thread())?;
+
+        // Join the newest open round of this kind, or else open one. A round closes under this lock, so it either has
+        // the calls when it runs, or is not found here.
         let mut open = thread.0.lock();
-        let mut candidates =
-            open.iter().rev().filter(|it| it.kind == kind && it.accepted_deadlines.contains(&time.end));
-        let newest =
-            candidates.next().and_then(|round| Some((round.add(&mut client.calls, bytes)?, Arc::clone(round))));
-        let ((offset, stage), round) = match newest {
+        let newest = open.iter().rev().find(|it| it.kind == kind && it.accepted_deadlines.contains(&time.end));
+        let joined = newest.and_then(|round| Some((round.add(&mut client.calls, bytes)?, Arc::clone(round))));
+        let ((offset, stage), round) = match joined {
             Some(joined) => joined,
             None => {
                 let round = self.open_round(kind, time.end)?;
@@ -180,7 +181,8 @@ impl<'a> KeysHandle<'a> {
             round.replica.gather_write();
         }
         drop(open);
-        // The router counts a round of writes once.
+
+        // Leaders move to where requests arrive. The router counts only a round of writes, and that once.
         if !kind.is_write || 0 < offset {
             round.replica.arrivals().count(kind.forwarding == ForwardingMode::Redirect);
         }
@@ -190,6 +192,8 @@ impl<'a> KeysHandle<'a> {
     /// Returns the kind of round that takes these calls: a few ordinary reads, or writes, of one shard.
     fn round_kind(self, client: &ClientCalls, bytes: usize, consistency: ReadConsistency) -> Option<RoundKind> {
         let (first, others) = client.summaries.split_first()?;
+
+        // A round runs as no user, and without modifiers such as a fence. So each member's rights are checked here.
         let is_ordinary = client.summaries.iter().all(|it| it.is_ordinary && it.is_write == first.is_write)
             && (first.is_write || !matches!(consistency, ReadConsistency::Stale { .. }))
             && fits_round(MEMBERS_MIN * client.calls.len(), MEMBERS_MIN * bytes)
@@ -199,6 +203,7 @@ impl<'a> KeysHandle<'a> {
         if !is_ordinary || self.node.caller.is_some() && !self.is_allowed(&client.calls) {
             return None;
         }
+
         self.inner.ctx.with_routing_table(|table| {
             let shard = table.shard_for_slot(first.slot).filter(|_| table.cluster_map().scheduled_flush().is_none())?;
             // The others would wait for its loan.
@@ -219,6 +224,7 @@ impl<'a> KeysHandle<'a> {
         rights.is_ok_and(|rights| rights.is_none_or(|it| calls.iter().all(|call| it.check_call(call).is_ok())))
     }
 
+    /// Returns `None` if this node does not lead the shard. The calls then go to the router, which forwards them.
     fn open_round(self, kind: RoundKind, deadline: Instant) -> Option<Arc<SharedRound>> {
         let replica = self.inner.replicas.get(kind.shard).filter(Shard::is_leader)?;
         // A sole voter's reads wait for nothing.
@@ -237,6 +243,7 @@ impl<'a> KeysHandle<'a> {
         confirmed: Option<(Shard, Confirmation)>,
         time: Range<Instant>,
     ) -> Result<Served, RequestError> {
+        // If the round's quorum check has succeeded, it holds for this read too.
         if let Some((replica, confirmation)) = confirmed {
             let read = replica.read_after(&client.calls, confirmation, time.end).await;
             match read.map_err(|error| self.inner.router.map_read_error(&replica, error)) {
@@ -248,6 +255,8 @@ impl<'a> KeysHandle<'a> {
                 Err(ServeAttemptError::Retry(_)) => {}
             }
         }
+
+        // Otherwise begin again, as a request of its own.
         let deadline = self.inner.ctx.stalls.extend(time.start, time.end);
         let mut response = self.run_calls(&mut client.calls, ReadConsistency::Linearizable, deadline).await;
         if let Err(RequestError::NotApplied(RequestRefusal::NoLeader { waited_ms, .. })) = &mut response {
@@ -272,11 +281,14 @@ impl RoundKind {
 impl SharedRound {
     /// Takes a further member's calls, unless the round is full or its quorum check has begun. Returns their offset.
     fn add<'a>(&self, calls: &mut Vec<RedisCall>, bytes: usize) -> Option<(usize, MemberStage<'a>)> {
+        // A check that has begun may have been answered before this read arrived, and so before a new leader's write.
         let ticket = match &self.ticket {
             Some(first) => Some(self.kind.take_ticket(&self.replica).filter(|own| own.shares_check_with(first))?),
             None => None,
         };
+
         let mut state = self.state.lock();
+        debug_assert!(state.outcome.is_none(), "a round that has ended takes no members");
         let (offset, waker_index) = (state.calls.len(), state.wakers.len());
         if !fits_round(offset + calls.len(), state.bytes + bytes) {
             return None;
@@ -297,6 +309,8 @@ impl Future for RoundMember<'_> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let member = self.get_mut();
+
+        // The first member runs the round. The others wait for its outcome.
         match &mut member.stage {
             MemberStage::Running(runner) => ready!(runner.poll_unpin(context)),
             MemberStage::Alone(request) => return request.poll_unpin(context),
@@ -310,11 +324,15 @@ impl Future for RoundMember<'_> {
             }
             return Poll::Pending;
         };
+
+        // Take this client's calls back, with those of their replies that the round has.
         let client = member.client.take().expect("a future is not polled once it is ready");
         let (offset, count) = (member.offset, client.summaries.len());
         client.calls.extend(calls[offset..offset + count].iter_mut().map(RedisCall::take));
         let replies = replies.iter_mut().skip(offset).take(count);
         client.replies.extend(replies.map(|reply| std::mem::replace(reply, RedisReply::Nil)));
+
+        // Calls that have neither a reply nor an error go on alone.
         let confirmed = match outcome {
             RoundOutcome::Read(_, confirmation) if client.replies.is_empty() => {
                 Some((member.round.replica.clone(), *confirmation))
@@ -330,6 +348,7 @@ impl Future for RoundMember<'_> {
             RoundOutcome::Failed(error) => return Poll::Ready(Err(error.clone())),
             RoundOutcome::NotRun => None,
         };
+        debug_assert!(client.replies.is_empty(), "a call that has run does not run again");
         drop(state);
         member.stage = MemberStage::Alone(member.keys.go_on_alone(client, confirmed, member.time.clone()).boxed());
         member.poll_unpin(context)
@@ -367,39 +386,52 @@ impl<'a> RoundRunner<'a> {
     }
 
     async fn read(mut self) {
+        // Wait until a quorum has confirmed the leader. If none does, the members find the new one through the router.
         let ticket = self.round.ticket.as_ref().expect("a round of reads has one");
         let Some(confirmation) = self.round.replica.confirm(ticket, self.round.deadline).await else { return };
         self.close();
+
+        // The state now has every write that was acknowledged before any of these reads arrived.
         let mut state = self.round.state.lock();
         state.replies = self.round.replica.read_at_once(&state.calls, confirmation);
         self.outcome = RoundOutcome::Read(Served { at: Instant::now(), stages: None }, confirmation);
     }
 
     async fn write(mut self, first_member: &Node) {
-        let (opened, shard) = (Instant::now(), self.round.kind.shard);
+        let opened = Instant::now();
         // The round may have to wait for a bulk write, which must notice that before it ends.
         first_member.inner.bulk_writes.count_small_write();
-        let turn = self.round.replica.wait_for_next_entry().await;
+
+        // Take members for as long as the calls would only wait in the shard's queue.
+        let gathering = self.round.replica.wait_for_next_entry().await;
         self.close();
-        let (deadline, gathering) =
-            (first_member.inner.ctx.stalls.extend(opened, self.round.deadline), opened.elapsed());
+        let deadline = first_member.inner.ctx.stalls.extend(opened, self.round.deadline);
+        let gathering_time = opened.elapsed();
+
+        // Make one request of all calls. It is no transaction: each call has its own reply, and may fail alone.
         let (request, other_clients) = {
             let mut state = self.round.state.lock();
             let other_clients = u16::try_from(state.wakers.len()).expect("each has a call of one batch");
             let options = BatchExecutionContext { other_clients, ..BatchExecutionContext::default() };
             (self.request.insert(WriteRequest::batch(Vec::new(), state.calls.drain(..), options)), other_clients)
         };
+
+        // If the first member goes away from here on, the request may be in the log, so the others must not repeat it.
+        let shard = self.round.kind.shard;
         self.outcome =
             RoundOutcome::Failed(RequestError::Unknown(UnknownOutcomeCause::Deadline { shard, waited_ms: 0 }));
+
+        // Send it like any write. The first poll puts it into the shard's queue, and the entry is held back until then.
         let node = Node { forwarding: first_member.forwarding, ..Node::new(Arc::clone(&first_member.inner)) };
         let mut write = node.keys().write_with(request, LargeReply::Allowed, deadline);
-        // The first poll puts the request into the shard's queue.
         let early = poll_immediate(&mut write).await;
-        drop(turn);
+        drop(gathering);
         let written = match early {
             Some(refused) => refused,
             None => write.await,
         };
+
+        // Dropping `self` tells the members.
         let at = Instant::now();
         self.outcome = match written {
             Ok(response) if 0 < other_clients && matches!(response.body, WriteResult::Undone(_)) => {
@@ -407,7 +439,7 @@ impl<'a> RoundRunner<'a> {
             }
             Ok(response) => {
                 self.round.state.lock().replies = response.body.into_call_replies().expect("it has no conditions");
-                let stages = response.stages.map(|it| WriteTimings { queue: gathering + it.queue, ..it });
+                let stages = response.stages.map(|it| WriteTimings { queue: gathering_time + it.queue, ..it });
                 RoundOutcome::Written(Served { at, stages })
             }
             // The refusal may concern only some of the members.

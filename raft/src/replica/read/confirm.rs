@@ -15,7 +15,7 @@
 //! and a vote is persisted before it is granted. Any two majorities share a voter. Had that voter
 //! granted `W` before replying, its stored vote would exceed V and it would have refused; so it grants
 //! `W` after its reply, which came after the reads arrived. Memberships differ by at most one step, and
-//! adjacent ones share a voter too; the check uses the one in effect here when the check begins.
+//! adjacent ones share a voter too; a check uses the one in effect here when it begins.
 //!
 //! *So every write acknowledged before the reads arrived was acknowledged by V or below V.* Those below
 //! V precede V's first entry in its log, because a leader has all earlier committed entries, and

@@ -47,8 +47,11 @@ impl Shard {
     pub fn confirm<'a>(&'a self, ticket: &'a ReadTicket, deadline: Instant) -> BoxFuture<'a, Option<Confirmation>> {
         Box::pin(async move {
             let confirmed = async {
+                // A majority has said, after the reads arrived, that it knows no later leader.
                 let stamp = ticket.0.response().await.ok()?.ok()?;
-                // Only now has the last of the reads arrived.
+
+                // A follower may have shown a reader entries that are not applied here yet (see `read_index`). Their
+                // index is taken after the check, because reads have joined until it began.
                 self.wait_until_applied(self.inner.network.highest_commit_index_sent()).await.ok()?;
                 Some(Confirmation { stamp })
             };
@@ -56,7 +59,8 @@ impl Shard {
         })
     }
 
-    /// Returns the replies to as many of the first calls as are quick to answer. There are none if any call must wait.
+    /// Returns the replies to as many of the first calls as are quick to answer. There are none if any call must wait:
+    /// for a locked slot, or for an entry that records a key's expiry.
     pub fn read_at_once(&self, calls: &Vec<RedisCall>, Confirmation { stamp }: Confirmation) -> Vec<RedisReply> {
         let context = CommandContext::with_default_limits(runtime::task_rng().random()).with_quick_limits();
         let (header, content) = self.response_header_and_state();
@@ -65,6 +69,8 @@ impl Shard {
             return Vec::new();
         };
         drop(content);
+
+        // A call that needs more than a moment is left to its client, which runs it off this thread.
         replies.pop_if(|last| last.failed_with(FailureKind::TooManyVisits));
         calls.complete_as_leader(self, &mut replies);
         self.inner.replica.node_hits.add(header.hits);

@@ -27,17 +27,17 @@ impl Shard {
         self.inner.proposer.pacer.note_reply(&self.inner.network.gate.condition());
     }
 
-    /// Waits until the gathered writes should be submitted. The turn must be dropped as soon as they are.
+    /// Waits until the gathered writes should be submitted. The guard must be dropped as soon as they are.
     pub fn wait_for_next_entry(&self) -> BoxFuture<'_, GatheringGuard> {
         Box::pin(async move {
             let proposer = &self.inner.proposer;
             if let Some(end) = proposer.room_for_entry() {
                 drop(timeout(GATHERING_TIME_MAX, end).await);
             }
-            let turn = proposer.pacer.linger_to_gather().await;
+            let guard = proposer.pacer.linger_to_gather().await;
             // Connections that are ready to run now add their writes too, even if nobody expected them.
             wait_for_second_poll().await;
-            turn
+            guard
         })
     }
 

@@ -2,6 +2,7 @@
 
 mod ahead;
 pub mod capacity;
+mod entry;
 pub(crate) mod error;
 pub mod eviction;
 pub mod gather;

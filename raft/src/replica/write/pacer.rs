@@ -16,8 +16,8 @@
 //!   waited a little  [ a b ] ... answered ... [ a b c d ] ... answered ... [ a b c d ] ...
 //! ```
 //!
-//! So a turn waits until the queued commands number those that were queued when the replies went out, plus
-//! those that were replied to.
+//! So the shards propose in *turns*. A turn waits until the queued commands number those that were queued when the
+//! replies went out, plus those that were replied to.
 //!
 //! While commits are slow, the wait costs more time than it saves work. Each client that gets its reply then says
 //! whether it is [worth waiting for](super::returning).
@@ -60,7 +60,8 @@ struct PacerState {
     wait_max: Duration,
     busy_requests_min: usize,
     created_at: Instant,
-    /// The clients whose commands are queued at any shard. Not under the lock of `turn`, which every write would then take.
+    /// The clients whose commands are queued at any shard. Not under the lock of `turn`, which every write would then
+    /// take.
     queued: AtomicUsize,
     /// What `queued` will be once all clients replied to since the last turn have returned. Changed under `turn`'s
     /// lock.

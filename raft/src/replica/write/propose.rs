@@ -1,4 +1,4 @@
-//! The write path: commands are admitted, batched, proposed and answered.
+//! A leader's queue of commands, and the loop that batches them into [entries](super::entry).
 //!
 //! ```text
 //!   submit --> queue --> turn --> [ one entry: many commands ] --> openraft --> apply --> each its
@@ -26,49 +26,38 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::ClientWriteResult;
 use openraft::{Raft, ServerState};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
 use steadfast_io::wal::{GroupLog, WalReservation};
 use steadfast_state::entry::direct::DirectRole;
 use steadfast_state::entry::eviction::EVICTION_BYTES;
-use steadfast_state::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
-use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
-use steadfast_state::entry::tag::encode_tagged_entry;
+use steadfast_state::entry::reply::LogCommandReply;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::ShardStateMachine;
-use steadfast_state::machine::effects::{ResolvedEntry, ScriptOutcome};
-use steadfast_state::machine::locks::PartId;
-use steadfast_sys::mutant::Mutant;
+use steadfast_state::machine::effects::ResolvedEntry;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::error::{ProposalError, classify_write_error};
+use super::error::ProposalError;
 use super::eviction::EvictionTracker;
-use super::growth::GrowthReservation;
 use super::hold::HoldRequest;
 use super::pacer::ProposalPacer;
-use super::tags::{TermTag, tag_commands};
-use super::window::{EntryWindow, InflightEntry, LOOK_AHEAD_STEPS_MAX, is_plain};
+use super::tags::TermTag;
+use super::window::{EntryWindow, LOOK_AHEAD_STEPS_MAX};
 use crate::replica::counts::ShardCounters;
 use crate::replica::election::leadership::voter_sets_from_metrics;
 use crate::replica::machine::{SharedReplicaState, StateMachineAdapter};
 use crate::replica::network::ReplicaNetwork;
 use crate::replica::time::ShardClock;
-use crate::replica::types::{
-    self, EncodedEntry, OpenraftLeaderId, OpenraftTypeConfig, ProposalCallback, to_log_position,
-};
+use crate::replica::types::{self, OpenraftTypeConfig};
 
 /// Bytes of an entry besides its commands and the reads that it records for eviction.
-const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
+pub(super) const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
 
 /// How often a leader whose slots a commit across shards has locked checks that it still leads.
 const PARKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long pauses for a nearly full log may hold a queued write: half of a Redis write's deadline. Pauses for memory
-/// have no such bound, because nothing else enforces that limit.
-const LOG_PAUSES_TIME_MAX: Duration = Duration::from_secs(2);
 /// How many requests to pause proposals may wait: one for a commit across shards, one for a script's trial run, and a
 /// few whose senders have given up.
 const HOLDS_QUEUED_MAX: usize = 8;
@@ -91,7 +80,7 @@ pub struct AppliedProposal {
     pub proposed_at: Instant,
 }
 
-type ProposalReplySender = oneshot::Sender<Result<AppliedProposal, ProposalError>>;
+pub(super) type ProposalReplySender = oneshot::Sender<Result<AppliedProposal, ProposalError>>;
 
 #[derive(Debug)]
 struct Proposal {
@@ -101,13 +90,13 @@ struct Proposal {
 
 /// A command's waiting client, and the resources held until the reply.
 #[derive(Debug)]
-struct ProposalWaiter {
-    since: Instant,
-    tag: Option<TermTag>,
-    bytes: usize,
+pub(super) struct ProposalWaiter {
+    pub(super) since: Instant,
+    pub(super) tag: Option<TermTag>,
+    pub(super) bytes: usize,
     claim: ProposalWithdrawalFlag,
-    reservation: WalReservation,
-    reply: ProposalReplySender,
+    pub(super) reservation: WalReservation,
+    pub(super) reply: ProposalReplySender,
 }
 
 #[derive(Debug)]
@@ -120,7 +109,7 @@ pub(crate) struct ProposalHandle {
 
 /// The bytes of the commands that are queued or part of an entry whose outcome is unknown.
 #[derive(Debug, Default)]
-struct InflightProposalBytes {
+pub(super) struct InflightProposalBytes {
     bytes: AtomicUsize,
     drained: Notify,
 }
@@ -145,7 +134,7 @@ impl InflightProposalBytes {
         true
     }
 
-    fn release(&self, bytes: usize) {
+    pub(super) fn release(&self, bytes: usize) {
         if self.bytes.fetch_sub(bytes, Ordering::Relaxed) == bytes {
             self.drained.notify_waiters();
         }
@@ -181,15 +170,15 @@ pub(crate) struct ProposeLoop {
     pub(crate) replica: Arc<SharedReplicaState>,
     time: Arc<ShardClock>,
     queue: mpsc::Receiver<Proposal>,
-    inflight: Arc<InflightProposalBytes>,
+    pub(super) inflight: Arc<InflightProposalBytes>,
     signals: Arc<WindowSignals>,
     pub(super) window: EntryWindow,
     pub(super) log: GroupLog,
-    tick: Arc<Notify>,
-    counts: Arc<ShardCounters>,
-    pacer: ProposalPacer,
-    eviction: Arc<EvictionTracker>,
-    network: ReplicaNetwork,
+    pub(super) tick: Arc<Notify>,
+    pub(super) counts: Arc<ShardCounters>,
+    pub(super) pacer: ProposalPacer,
+    pub(super) eviction: Arc<EvictionTracker>,
+    pub(super) network: ReplicaNetwork,
     /// A command that did not fit into the last entry.
     left_over: Option<Proposal>,
     parked: Vec<Proposal>,
@@ -198,7 +187,7 @@ pub(crate) struct ProposeLoop {
     holds: mpsc::Receiver<HoldRequest>,
     next_hold: Option<HoldRequest>,
     /// How many deadlines the last entry may have set.
-    last_deadlines: u32,
+    pub(super) last_deadlines: u32,
     has_direct_commits: bool,
 }
 
@@ -302,7 +291,10 @@ impl ProposeLoop {
     /// Proposes until every [`Proposer`] is gone.
     pub(crate) async fn run(mut self) {
         while let Some(mut batch) = self.next_batch().await {
+            // Until the next entry may follow, clients gather their writes outside the queue.
             self.signals.is_full.store(true, Ordering::SeqCst);
+
+            // A batch takes several entries only if its scripts write more than fits into one.
             loop {
                 batch = match self.next_stamp() {
                     Some(stamp) => self.propose_batch(stamp, batch).await,
@@ -312,6 +304,7 @@ impl ProposeLoop {
                     break;
                 }
             }
+
             self.signals.is_full.store(false, Ordering::SeqCst);
             self.signals.has_room.notify_waiters();
         }
@@ -321,6 +314,7 @@ impl ProposeLoop {
     /// shard's time; `None` means shutdown.
     async fn next_batch(&mut self) -> Option<Vec<Proposal>> {
         loop {
+            // A hold goes ahead of the queue, but behind the commands that the last commit across shards has held up.
             let is_locked = self.update_parked();
             if !is_locked
                 && self.unparked.is_empty()
@@ -333,6 +327,8 @@ impl ProposeLoop {
                 }
                 continue;
             }
+
+            // Wait for the entry's first command.
             if self.left_over.is_none() && self.unparked.is_empty() {
                 tokio::select! {
                     biased;
@@ -345,11 +341,16 @@ impl ProposeLoop {
                     () = async { tokio::time::sleep(PARKED_POLL_INTERVAL).await }, if is_locked => continue,
                 }
             }
+
+            // Wait here if the entries in flight must end first, since commands that stay queued can still be
+            // withdrawn.
             let has_script = self.signals.has_script.swap(false, Ordering::Relaxed);
             if has_script && Some(LOOK_AHEAD_STEPS_MAX) < self.window.steps() || self.window.has_overdue_entry() {
                 self.window.drain().await;
             }
-            // A coordinator and all that it has locked wait for a step.
+
+            // Wait a moment for further commands, but not with a step of a commit across shards: locked keys wait for
+            // it.
             if !matches!(self.left_over, Some(Proposal { command: LogCommand::TwoPhase(_), .. })) {
                 self.pacer.linger_for_expected_writes().await;
             }
@@ -414,7 +415,7 @@ impl ProposeLoop {
     }
 
     /// Serves a hold while the entry that finishes the last commit across shards is in flight, if one comes by then.
-    async fn serve_hold_behind_finish(&mut self) {
+    pub(super) async fn serve_hold_behind_finish(&mut self) {
         if self.next_hold.is_none() {
             tokio::select! {
                 biased;
@@ -438,9 +439,14 @@ impl ProposeLoop {
     /// one entry.
     fn dequeue_batch(&mut self) -> Vec<Proposal> {
         let mut batch = Vec::with_capacity((self.queue.len() + 1).min(limits::ENTRY_COMMANDS_MAX));
-        let (mut bytes, mut steps, mut dequeued) = (HEADER_BYTES, 0, 0);
+        let mut bytes = HEADER_BYTES;
+        let mut steps = 0;
+        let mut dequeued = 0;
+        // This copy of the state has the locks that the next command will meet.
         let mut locked = self.is_locked().then(|| self.replica.read_content().state.clone());
         loop {
+            // Take the oldest command, unless the entry is full. A command that is large alone gets an entry of its
+            // own.
             let was_parked = !self.unparked.is_empty();
             let next = self.unparked.pop_front().or_else(|| self.left_over.take());
             let Some(next) = next.or_else(|| self.queue.try_recv().ok()) else { break };
@@ -456,6 +462,9 @@ impl ProposeLoop {
                 }
                 break;
             }
+
+            // Keep out what the state would refuse for its locks. The module's comment says who waits and who is
+            // refused.
             dequeued += if was_parked { 0 } else { next.command.client_count() };
             self.has_direct_commits |= next.command.direct_role().is_some();
             if locked.as_ref().is_some_and(|state| state.is_blocked(&next.command)) {
@@ -470,11 +479,13 @@ impl ProposeLoop {
                 self.refuse(next.waiting, ProposalError::Paused);
                 continue;
             }
-            // If the client has gone, its command is dropped.
+
+            // Claim the command for the log. If its client has given up first, it is dropped, and so never applied.
             let ProposalWaiter { bytes: its_bytes, claim, reply, .. } = &next.waiting;
             if !reply.is_closed() && claim.try_claim() {
                 bytes += its_bytes;
                 steps += its_steps;
+                // Behind a command that unlocks slots, the parked commands can go into this very entry.
                 if next.command.finished_part().zip(locked.as_mut()).is_some_and(|(id, state)| state.drop_part(id)) {
                     self.parked.drain(..).rev().for_each(|it| self.unparked.push_front(it));
                 }
@@ -484,6 +495,7 @@ impl ProposeLoop {
             }
         }
         self.pacer.record_dequeued(dequeued);
+
         if self.has_direct_commits {
             // Parts go last, so that the other commands meet no locks but those that they were checked against.
             batch.sort_by_key(|it| is_direct_part(&it.command));
@@ -493,18 +505,24 @@ impl ProposeLoop {
 
     /// Proposes commands, and waits until further ones may follow. Returns those that did not fit beside scripts' writes.
     async fn propose_batch(&mut self, stamp: LogTime, mut batch: Vec<Proposal>) -> Vec<Proposal> {
-        // A deposed leader must not inject a time of its own.
+        // Bind the entry to this term. A deposed leader must not inject a time of its own, and a tag holds for one
+        // term.
         let leader = self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
         self.refuse_invalid_tags(&mut batch, leader.as_ref().map(types::term_from_leader_id));
+
+        // An entry removes as many more expired keys as the last may have given deadlines, so expiry keeps up with
+        // writes.
         let both = batch.into_iter().map(|Proposal { command, waiting }| (command, waiting));
         let (commands, mut waiting): (Vec<_>, Vec<_>) = both.unzip();
-        // So expiry keeps up with any rate of writes.
         let expired_max = limits::EXPIRED_PER_ENTRY + self.last_deadlines;
         let entry = TimestampedLogCommands { stamp, expired_max, eviction: None, commands };
         if !entry.commands.iter().any(LogCommand::has_scripts) {
             self.propose_entry(entry, waiting, Default::default(), leader).await;
             return Vec::new();
         }
+
+        // Only the leader runs scripts, on a copy of the state. The entry has their writes instead, in pieces if need
+        // be.
         let Some((effects, growth)) = self.run_scripts(entry, leader.as_ref()).await else {
             return self.fail_batch_as_not_leader(waiting);
         };
@@ -518,146 +536,16 @@ impl ProposeLoop {
         overflow
     }
 
+    /// Refuses the writes whose senders may have been told that they were not applied, and so may have sent them again.
     fn refuse_invalid_tags(&self, batch: &mut Vec<Proposal>, term: Option<LeaderTerm>) {
         let outcomes = self.replica.lock_outcomes();
         let is_invalid = |it: &mut Proposal| it.waiting.tag.is_some_and(|tag| !tag.is_valid(term, &outcomes));
         self.fail_batch_as_not_leader(batch.extract_if(.., is_invalid).map(|it| it.waiting));
     }
 
-    /// Hands one entry to openraft, as `leader` if that is given, and waits until another may follow.
-    async fn propose_entry(
-        &mut self,
-        mut entry: TimestampedLogCommands,
-        waiting: Vec<ProposalWaiter>,
-        (script_replies, growth): (Vec<Option<ScriptOutcome>>, Vec<GrowthReservation>),
-        leader: Option<OpenraftLeaderId>,
-    ) {
-        // Scripts may have written more than their clients sent.
-        let commands_bytes = entry.commands.iter().map(codec::command_encoded_len).sum::<usize>();
-        let mut left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
-        let tags = tag_commands(&entry.commands, waiting.iter().map(|it| it.tag), &script_replies, &mut left_bytes);
-        let announcement = self.eviction.release_announcement().filter(|it| {
-            entry.commands.len() < limits::ENTRY_COMMANDS_MAX && codec::command_encoded_len(it) <= left_bytes
-        });
-        left_bytes -= announcement.as_ref().map_or(0, codec::command_encoded_len);
-        let term = leader.as_ref().map(types::term_from_leader_id).unwrap_or_default();
-        entry.eviction = self.eviction.next_entry_eviction(term, left_bytes);
-        self.last_deadlines =
-            entry.commands.iter().filter_map(LogCommand::as_write_request).map(max_ttls_set_by_request).sum();
-        let bytes = waiting.iter().map(|it| it.bytes).sum();
-        if let Some(first) = waiting.first() {
-            self.counts.record_queue_time(first.since.elapsed());
-        }
-        let (mut replies, rooms): (Vec<_>, Vec<_>) = waiting.into_iter().map(|it| (it.reply, it.reservation)).unzip();
-        let rooms: Arc<[WalReservation]> = rooms.into();
-        let requests: usize = entry.commands.iter().map(LogCommand::client_count).sum();
-        self.counts.record_proposal(requests);
-        let count = requests - entry.commands.iter().filter(|it| matches!(it, LogCommand::TwoPhase(_))).count();
-        let pacer = self.pacer.clone();
-        // Client commands only: without the slot map there would be no cluster to test.
-        let of_client = |it: &LogCommand| it.as_write_request().is_some();
-        if Mutant::AckBeforeQuorum.is_enabled() && entry.commands.iter().any(of_client) {
-            replies = self.mutant_reply_early(&entry, replies).await;
-        }
-        if let Some(announcement) = announcement {
-            entry.commands.push(announcement);
-            // Nobody waits for its reply.
-            replies.push(oneshot::channel().0);
-        }
-        let pause = self.replica.write_pause(&entry);
-        let overlaps = self.network.gate.condition().are_peers_far()
-            && pause.is_none()
-            && !rooms.first().is_some_and(WalReservation::is_log_nearly_full);
-        // Budgets for eviction go by the applied state.
-        let may_be_followed = overlaps && entry.eviction.is_none() && entry.commands.iter().all(is_plain);
-        let is_finish = |it: &LogCommand| matches!(it.finished_part(), Some(PartId::Coordinated(_)));
-        let may_be_held = overlaps && !may_be_followed && entry.commands.iter().all(|it| is_plain(it) || is_finish(it));
-        let steps =
-            if overlaps { entry.commands.iter().map(ShardStateMachine::estimate_steps_by_arguments).sum() } else { 0 };
-        let (done, outcome) = oneshot::channel::<()>();
-        let (held, replica, network) = (Arc::clone(&self.inflight), Arc::clone(&self.replica), self.network.clone());
-        let (counts, its_rooms, proposed) = (Arc::clone(&self.counts), Arc::clone(&rooms), Instant::now());
-        let responder = ProposalCallback(Box::new(move |result: ClientWriteResult<OpenraftTypeConfig>| {
-            if let Ok(applied) = &result {
-                if replica.has_news_for_followers.swap(false, Ordering::Relaxed) {
-                    network.announce_commit_to_all(applied.log_id.index);
-                }
-                let took = proposed.elapsed();
-                counts.record_propose_to_apply_time(took);
-                // Before replying, or a client that returns at once would be counted twice.
-                pacer.expect_writes_after_replies(count, took);
-            }
-            send_replies(replies, script_replies, proposed, result);
-            held.release(bytes);
-            drop((its_rooms, growth, done));
-        }));
-        let encoded = EncodedEntry(encode_tagged_entry(&tags, &entry));
-        let bytes_before = self.replica.state_bytes();
-        let synced = may_be_followed.then(|| self.next_sync());
-        // Its commands share the buffers of their connections, which can then be used again.
-        drop(entry);
-        let write = self.raft.write(encoded).responder(responder);
-        let handed_over = match leader {
-            Some(leader) => write.with_leader(leader).await,
-            None => write.await,
-        };
-        if let Err(fatal) = handed_over {
-            // The responder went with the entry, so every client learns that the reply is lost.
-            tracing::error!(error = %fatal, "the replica stopped");
-        }
-        self.window.push(InflightEntry { outcome, bytes: commands_bytes, steps, proposed_at: proposed });
-        if let Some(synced) = synced {
-            return self.window.wait_for_room(synced).await;
-        }
-        if may_be_held {
-            Box::pin(self.serve_hold_behind_finish()).await;
-        }
-        self.window.drain().await;
-        if self.replica.state_bytes() < bytes_before && self.eviction.is_over_budget() {
-            // A shard shrinks in steps.
-            self.tick.notify_one();
-        }
-        let pause = pause.max(rooms.first().and_then(|room| self.log_pause(room)));
-        drop(rooms);
-        if let Some(pause) = pause {
-            tokio::time::sleep(pause).await;
-        }
-    }
-
-    /// Returns what waits until this replica has synced more of its log than now.
-    fn next_sync(&self) -> impl Future<Output = ()> + use<> {
-        let mut progress = self.raft.watch_log_progress();
-        let before = progress.get();
-        // If the replica has stopped, the entry's outcome says so.
-        async move { drop(progress.wait_until(|synced| *synced != before).await) }
-    }
-
-    /// Returns how long to pause for a nearly full log. Large writes take an entry each, so a queued write's pauses add
-    /// up.
-    fn log_pause(&self, room: &WalReservation) -> Option<Duration> {
-        let pause = room.write_pause()?;
-        let waited = self.left_over.as_ref().map_or(Duration::ZERO, |next| next.waiting.since.elapsed());
-        Some(pause.min(LOG_PAUSES_TIME_MAX.checked_sub(waited)?))
-    }
-
-    /// For a bug that fault tests plant: replies with the likely result before the entry is proposed. Returns dummy
-    /// clients for the real reply.
-    async fn mutant_reply_early(
-        &self,
-        entry: &TimestampedLogCommands,
-        clients: Vec<ProposalReplySender>,
-    ) -> Vec<ProposalReplySender> {
-        let foretold = self.raft.with_state_machine(|machine: &mut StateMachineAdapter| {
-            let state = machine.replica.read_content().state.clone();
-            Box::pin(std::future::ready(state))
-        });
-        let Ok(mut state) = foretold.await else { return clients };
-        let term = types::from_raft_vote(&self.raft.metrics().borrow_watched().vote).term;
-        let nobody = clients.iter().map(|_| oneshot::channel().0).collect();
-        for (client, reply) in clients.into_iter().zip(state.apply(entry).replies) {
-            drop(client.send(Ok(AppliedProposal { reply, term, proposed_at: Instant::now() })));
-        }
-        nobody
+    /// Returns how long the command that did not fit into the last entry has waited.
+    pub(super) fn wait_of_next_command(&self) -> Duration {
+        self.left_over.as_ref().map_or(Duration::ZERO, |next| next.waiting.since.elapsed())
     }
 
     /// Returns the time for the next entry, if this replica leads and knows the time, and tells replication who votes on it.
@@ -696,50 +584,5 @@ impl Drop for ProposeLoop {
         self.queue.close();
         let left = self.left_over.take().into_iter().chain(std::iter::from_fn(|| self.queue.try_recv().ok()));
         self.pacer.record_dequeued(left.map(|it| it.command.client_count()).sum());
-    }
-}
-
-/// Returns how many keys or fields a request may give a deadline.
-fn max_ttls_set_by_request(request: &WriteRequest) -> u32 {
-    if let (Atomicity::Single, [KeyCommand::Delete(_)]) = (&request.mode, &request.commands[..]) {
-        return 0;
-    }
-    let count = request.transaction_item_count() + request.calls().map(|call| call.args.len()).sum::<usize>();
-    u32::try_from(count).expect("an entry is bounded")
-}
-
-/// Sends each command its own reply, or all of them the same error.
-fn send_replies(
-    clients: Vec<ProposalReplySender>,
-    script_replies: Vec<Option<ScriptOutcome>>,
-    proposed_at: Instant,
-    result: ClientWriteResult<OpenraftTypeConfig>,
-) {
-    match result {
-        Ok(response) => {
-            let term = to_log_position(&response.log_id).term;
-            let replies = response.data;
-            assert_eq!(clients.len(), replies.len(), "one reply for each command");
-            let script_replies = script_replies.into_iter().chain(std::iter::repeat(None));
-            for ((client, reply), of_script) in clients.into_iter().zip(replies).zip(script_replies) {
-                let reply = match of_script {
-                    Some(of_script)
-                        if Mutant::ScriptIgnoresLocks.is_enabled() && reply.result == LogCommandResult::Locked =>
-                    {
-                        let result = LogCommandResult::Write(WriteResult::executed([]));
-                        of_script.substitute_result_in(&LogCommandReply { result, ..reply })
-                    }
-                    Some(of_script) => of_script.substitute_result_in(&reply),
-                    None => reply,
-                };
-                drop(client.send(Ok(AppliedProposal { reply, term, proposed_at })));
-            }
-        }
-        Err(error) => {
-            let lost = classify_write_error(&error);
-            for client in clients {
-                drop(client.send(Err(lost)));
-            }
-        }
     }
 }

@@ -50,11 +50,14 @@ impl Shard {
         {
             request.conditions.clear();
         }
+
         let has_client = !matches!(command, LogCommand::TwoPhase(_));
         if has_client {
             ProposalPacer::note_write(&self.inner.network.gate.condition());
         }
         let mut submitted = self.inner.proposer.submit(command, tag, room)?;
+
+        // Wait for the reply, until the deadline, or until this replica's disk has stalled and another will lead.
         let (if_queued, if_proposed) = loop {
             let until = deadline.min(Instant::now() + BLOCKED_POLL_INTERVAL);
             match tokio::time::timeout_at(until, &mut submitted.reply).await {
@@ -70,6 +73,8 @@ impl Shard {
                 Err(_elapsed) => {}
             }
         };
+
+        // If the command can still be withdrawn from the queue, it was not applied. Otherwise it may yet commit.
         Err(if submitted.claim.try_claim() { if_queued } else { if_proposed })
     }
 

@@ -40,6 +40,7 @@ pub(super) struct InflightEntry {
     /// The work of applying it, as far as its arguments show.
     pub(super) steps: u64,
     pub(super) proposed_at: Instant,
+    pub(super) may_be_followed: bool,
 }
 
 /// Whether a command changes nothing by which the leader treats later ones, such as locks or settings.
@@ -50,6 +51,8 @@ pub(super) fn is_plain(command: &LogCommand) -> bool {
 impl EntryWindow {
     pub(super) fn push(&mut self, entry: InflightEntry) {
         self.forget_ended();
+        debug_assert!(self.0.len() < ENTRIES_MAX, "an entry waits for room");
+        debug_assert!(self.0.iter().all(|it| it.may_be_followed), "only plain writes are followed (invariant 1)");
         if !self.0.is_empty() {
             tracing::debug!("an entry is in flight beside another");
         }

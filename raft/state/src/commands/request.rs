@@ -194,9 +194,12 @@ pub(crate) fn execute(
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
 ) -> Result<WriteResult, NamespaceViolation> {
+    // A replicator repeats another store's writes, for which no key has expired until that store says so.
     if request.modifiers().restore_attempt.is_some() && keyspace.is_following() && !keyspace.is_replaying_source() {
         return keyspace.as_source(|keyspace| execute(request, keyspace, changes));
     }
+
+    // The fence and the conditions are checked in the step that writes, so no other write can come between.
     if !request.fence_holds(keyspace) {
         return Ok(WriteResult::refused(SessionError::Fenced));
     }
@@ -210,9 +213,11 @@ pub(crate) fn execute(
         }
         Atomicity::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
     };
-    let checkpoint = keyspace.savepoint_for_limits(|| namespace_limited_keys(commands), changes);
+
+    // Only running the commands shows whether they exceed a namespace's limit. If they do, they are undone.
+    let savepoint = keyspace.savepoint_for_limits(|| namespace_limited_keys(commands), changes);
     let result = run_commands(commands, &request.mode, succeeded, keyspace, changes);
-    keyspace.roll_back_if_over_limits(checkpoint, changes).map(|()| result)
+    keyspace.roll_back_if_over_limits(savepoint, changes).map(|()| result)
 }
 
 /// Returns the keys for which commands are checked together against the limits of namespaces. Calls are checked one by
@@ -224,6 +229,7 @@ fn namespace_limited_keys(commands: &[KeyCommand]) -> Vec<Key> {
     }
 }
 
+/// Runs commands in order. If one aborts the request, undoes those before it. `succeeded`: the conditions have held.
 fn run_commands(
     commands: &[KeyCommand],
     mode: &Atomicity,
@@ -240,12 +246,17 @@ fn run_commands(
     // A command that fails has changed nothing, so only those before the last that may abort are ever undone.
     let undoable = commands.iter().rposition(may_abort).unwrap_or(0);
     let mut start = (0 < undoable).then(|| keyspace.savepoint(changes));
-    let (before, mut context) = (keyspace.revision(), CommandContext::for_atomicity_mode(mode));
+
+    let before = keyspace.revision();
+    let mut context = CommandContext::for_atomicity_mode(mode);
     let mut results = SmallVec::with_capacity(commands.len());
     for (index, command) in commands.iter().enumerate() {
         if let Some(start) = start.as_mut().filter(|_| index < undoable && command.is_write()) {
             command.stored_keys().for_each(|key| start.undo.save(keyspace, &key));
         }
+
+        // As in Redis, a call's failure is usually just its reply. It undoes a tool's batch, or one that exceeds a
+        // limit.
         let aborted = match run_command(command, before, keyspace, changes, &mut context) {
             Ok(KeyCommandResult::Output(ref output))
                 if let Atomicity::Batch(options) = mode
@@ -270,6 +281,7 @@ fn run_commands(
         }
         return aborted;
     }
+
     let changed = matches!(mode, Atomicity::Transaction { .. }) && before < keyspace.revision();
     WriteResult::Executed { succeeded, changed, results }
 }

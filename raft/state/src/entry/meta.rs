@@ -160,7 +160,8 @@ pub struct Seal {
     pub epoch: SlotMapEpoch,
 }
 
-/// Keeps all writes but those of one restore, or of a replicator, out of a shard. Shard 0 sets the cordon, and the others copy it.
+/// Keeps all writes but those of one restore, or of a replicator, out of a shard. Shard 0 sets the cordon, and the
+/// others copy it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestoreCordon {
     /// Counts the cordon's changes, so of two changes made from the same cordon only one is applied. The writes of the

@@ -442,6 +442,20 @@ impl Keyspace {
         Ok(outcome)
     }
 
+    /// Returns the number of an invariant that what is stored under `key` breaks. It looks at no other key, so that
+    /// assertions can afford it after every entry.
+    pub(crate) fn broken_invariant_of(&self, key: &Key) -> Option<u8> {
+        let stored = self.stored.get(key.sort_key())?;
+        if stored.deadline().is_some() && self.deadlines.get(&DeadlineOrder::sort_key(stored)).is_none() {
+            return Some(2);
+        }
+        if self.applied < stored.revision() {
+            return Some(3);
+        }
+        let due = StoredKeyValue::field_deadline_entry(stored.sort_key(), stored.first_field_deadline()?);
+        self.field_deadlines.get(&DeadlineOrder::sort_key(&due)).is_none().then_some(8)
+    }
+
     /// Corrects the totals of the shard and of a key's namespace.
     fn update_totals(&mut self, sort_key: &[u8], before: StoredTotals, after: StoredTotals) {
         self.totals = self.totals + after - before;

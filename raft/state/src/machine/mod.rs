@@ -11,10 +11,10 @@
 //!   +---------------------------------------------------------+
 //! ```
 //!
-//! [`ShardStateMachine::apply`] is the only way to change it. It depends only on its arguments, changes only the state and iterates
-//! over nothing unordered, so replicas that apply the same entries in the same order are equal (invariant 3 of the
-//! design). Every input to a result is in the entry or in the state (decision 2). What commands do to keys is in
-//! [`crate::commands`].
+//! [`ShardStateMachine::apply_entry`] is the only way to change it. It depends only on its arguments, changes only the
+//! state and iterates over nothing unordered, so replicas that apply the same entries in the same order are equal
+//! (invariant 3 of the design). Every input to a result is in the entry or in the state (decision 2). What commands do
+//! to keys is in [`crate::commands`].
 //!
 //! # Invariants
 //!
@@ -166,42 +166,62 @@ impl ShardStateMachine {
         self.keyspace.prefetch_for_writes(commands.filter_map(KeyCommand::first_sort_key));
     }
 
-    /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
+    /// Does what [`Self::apply_entry`] does, for a caller that feeds no change stream.
     pub fn apply(&mut self, entry: &TimestampedLogCommands) -> ApplyOutcome {
-        self.apply_after_mark(entry, None)
+        self.apply_entry(entry, None)
     }
 
-    /// Applies an entry, and also returns [earlier versions](AppliedKeyChanges::earlier_versions) for a change stream.
-    pub fn apply_after_mark(
-        &mut self,
-        entry: &TimestampedLogCommands,
-        marked_revision: Option<Revision>,
-    ) -> ApplyOutcome {
+    /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
+    ///
+    /// `marked_revision` changes no result. If a change stream's last mark had that revision, the outcome also has the
+    /// [earlier versions](AppliedKeyChanges::earlier_versions) that the stream needs.
+    pub fn apply_entry(&mut self, entry: &TimestampedLogCommands, marked_revision: Option<Revision>) -> ApplyOutcome {
+        // The children of a split or merge have started from this state, so they would lack any later change.
         if self.seal.is_some() {
             let replies = entry.commands.iter().map(|command| self.reply_with(self.refusal_of_sealed(command)));
             return ApplyOutcome { replies: replies.collect(), ..ApplyOutcome::default() };
         }
+
+        let earliest_time = self.now().max(entry.stamp);
+        let release_before = self.keyspace.release();
         let requests = entry.commands.iter().filter_map(LogCommand::as_write_request);
         let mut changes = AppliedKeyChanges::with_capacity(requests.map(|it| it.commands.len()).sum());
         changes.marked_revision = marked_revision;
+
+        // Advance the time first. It comes from the entry, so all replicas agree on which keys the commands find
+        // expired.
         self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
         self.uploads.remove_expired(self.now());
-        // Eviction spares what this entry writes, which since 0.4 includes a part with its reserved revisions.
-        let part = self.part_applied_by(entry).filter(|part| ReleaseVersion::V0_4 <= part.release);
-        let finished = || entry.commands.iter().filter_map(LogCommand::finished_part);
-        let direct = finished().filter(|id| matches!(id, PartId::Direct(_))).filter_map(|id| self.revision_before(id));
-        let before = direct.fold(part.map_or(self.revision(), |part| part.revision_before), Revision::min);
-        let unlocks_slots = finished().any(|id| self.is_prepared(id));
-        let commands = entry.commands.iter();
-        let replies = commands.map(|command| self.apply_command(command, &mut changes)).collect();
-        // A hot slot may be locked at the start of nearly every entry.
+
+        // Run the commands in order. That ends the prepared parts which they finish, so look at those beforehand.
+        let revision_before = self.revision_before_writes_of(entry);
+        let unlocks_slots = entry.commands.iter().filter_map(LogCommand::finished_part).any(|id| self.is_prepared(id));
+        let replies = entry.commands.iter().map(|command| self.apply_command(command, &mut changes)).collect();
+
+        // Expiry stops at a locked key, and a hot slot may be locked at the start of nearly every entry. So try again.
         if unlocks_slots {
             self.keyspace.advance_time_and_expire_keys(entry.stamp, entry.expired_max, &mut changes);
         }
+
+        // Evict as much as the leader has asked for, sparing what this entry wrote. A restore must keep all its keys.
         if let Some(eviction) = entry.eviction.as_ref().filter(|_| !self.restore_cordon().is_up()) {
-            self.keyspace.record_accesses_and_evict(eviction, before, &mut changes);
+            self.keyspace.record_accesses_and_evict(eviction, revision_before, &mut changes);
         }
+
+        debug_assert!(earliest_time <= self.now(), "the time follows the stamps, and never goes back (invariant 1)");
+        debug_assert!(release_before <= self.keyspace.release(), "the rules never go back (invariant 3)");
+        debug_assert_eq!(changes.keys.last().and_then(|key| self.keyspace.broken_invariant_of(key)), None);
         ApplyOutcome { replies, changes }
+    }
+
+    /// Returns the highest revision that none of an entry's writes has. The writes of a prepared part got theirs when
+    /// the part was prepared, so they lie below the shard's present revision.
+    fn revision_before_writes_of(&self, entry: &TimestampedLogCommands) -> Revision {
+        // Release 0.3 did not count a part's writes, and its entries must evict the keys that they evicted then.
+        let coordinated = self.part_applied_by(entry).filter(|part| ReleaseVersion::V0_4 <= part.release);
+        let finished = entry.commands.iter().filter_map(LogCommand::finished_part);
+        let direct = finished.filter(|id| matches!(id, PartId::Direct(_))).filter_map(|id| self.revision_before(id));
+        direct.fold(coordinated.map_or(self.revision(), |part| part.revision_before), Revision::min)
     }
 
     pub fn get(&self, key: &Key) -> Result<Option<&StoredKeyValue>, SlotUnavailable> {
@@ -222,6 +242,7 @@ impl ShardStateMachine {
         context: CommandContext,
         lookups: &KeyLookups,
     ) -> Result<ReadAttempt, SlotUnavailable> {
+        // The check hashes each key, which a shard with all slots and no locks can spare itself.
         if self.seal.is_some() || !self.owns_all_slots() || self.keyspace.has_locks() {
             calls.iter().try_for_each(|call| self.check_call_available(call))?;
         }
@@ -395,7 +416,9 @@ impl ShardStateMachine {
 
     fn apply_command(&mut self, command: &LogCommand, changes: &mut AppliedKeyChanges) -> LogCommandReply {
         let result = match command {
+            // An earlier command of the same entry may have sealed the shard.
             _ if self.seal.is_some() => self.refusal_of_sealed(command),
+            // A commit across shards has run on the present values, so they must stay until it is finished.
             _ if self.is_blocked(command) => LogCommandResult::Locked,
             // Participants may still ask for the decisions.
             LogCommand::Meta(command) if command.as_seal().is_some() && !self.direct_decisions().is_empty() => {
@@ -426,33 +449,50 @@ impl ShardStateMachine {
     }
 
     fn apply_write(&mut self, request: &WriteRequest, changes: &mut AppliedKeyChanges) -> LogCommandReply {
+        debug_assert!(self.seal.is_none(), "a sealed shard runs no write (invariant 4)");
+        debug_assert!(!self.is_write_blocked(request), "no write runs on a locked slot (invariant 2)");
+
+        // A request that exceeds an entry is logged in pieces. The step that commits them comes back here with the
+        // whole.
         if let Some((upload, step)) = request.upload.as_deref() {
             return self.apply_upload_step(*upload, step, changes);
         }
+
+        // A new release's rules begin at an entry, so that all replicas change over at the same point.
         if let Some(release) = request.release() {
             self.keyspace.upgrade_release(release);
         } else if self.keyspace.release() < ReleaseVersion::V0_3 && request.has_extended_key() {
             // Such a request names no release, and no earlier snapshot format holds such a key.
             self.keyspace.upgrade_release(ReleaseVersion::V0_3);
         }
+
+        // The router went by its copy of the slot map, which may be outdated. Only the state knows what it owns.
         if !self.owns_keys(request.keys()) {
             return self.reply_with(LogCommandResult::WrongShard { epoch: self.epoch });
         }
+
+        // A client's repeat gets the recorded reply. A request for a lock is checked anew: the lock may have passed on.
         if let Some(reply) = self.replay_or_refuse(request) {
             let rejoin = request.as_session_command().and_then(|command| rejoin_after_replay(command, &reply));
             return rejoin.map_or(reply, |rejoin| self.apply_write(&rejoin, changes));
         }
+
+        // This shard's share of a commit across shards prepares or decides that commit.
         if let Some(role) = &request.modifiers().direct {
             let result = self.apply_direct_share(request, role, changes);
             return self.reply_with(result);
         }
-        let before = self.revision();
+
+        // The usual case: check the conditions, and run the commands.
+        let revision_before = self.revision();
         let result = match commands::request::execute(request, &mut self.keyspace, changes) {
             Ok(result) => result,
             Err(violation) => return self.reply_with(LogCommandResult::OverLimit(violation.into())),
         };
+
+        // The record for repeats is part of the same entry, so no replica has the write without it.
         if let Some(modifiers) = &request.modifiers {
-            let record = self.idempotency_record(request, &result, before);
+            let record = self.idempotency_record(request, &result, revision_before);
             record.iter().chain(&modifiers.record).for_each(|record| self.keyspace.idempotency.put(record));
         }
         self.reply_with(LogCommandResult::Write(result))

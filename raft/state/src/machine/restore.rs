@@ -1,7 +1,9 @@
-//! What a shard refuses while the [cordon](RestoreCordon) of a restore is up: the writes of clients, of other restores and
-//! of commits across shards, and in shard 0 the settings that the restore will replace. It evicts nothing meanwhile.
+//! What a shard refuses while the [cordon](RestoreCordon) of a restore is up: the writes of clients, of other restores
+//! and of commits across shards, and in shard 0 the settings that the restore will replace. It evicts nothing
+//! meanwhile.
 //!
-//! A [replicator](crate::keyspace::following) has the same cordon, but its writes may cross shards, and settings stay open.
+//! A [replicator](crate::keyspace::following) has the same cordon, but its writes may cross shards, and settings stay
+//! open.
 
 use std::sync::Arc;
 

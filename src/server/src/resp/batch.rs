@@ -275,6 +275,8 @@ impl ShardBatch {
         self.lend_calls(lent);
         let (has_transactions, calls) = (self.has_transactions(), &lent.calls);
         let shares_limits = self.has_writes() && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
+
+        // Calls that must be undone together, or tried again in smaller batches, go as a request of their own.
         let mut stages = None;
         let mut result = if self.commands[0].is_killed {
             Ok(Ok(vec![KILLED.into()]))
@@ -288,6 +290,7 @@ impl ShardBatch {
             let response = keys.try_pipeline(calls.clone(), deadline).await;
             response.inspect(|it| stages = it.stages).map(|it| replies_unless_undone(it.body))
         } else {
+            // The usual case: a round if this node leads the shard, and else the router.
             let member = OptionFuture::from(keys.join_round(lent, sender.consistency, started..deadline));
             let answered = match member.await {
                 Some(served) => served.map(|served| (std::mem::take(&mut lent.replies), served.stages)),
@@ -297,6 +300,7 @@ impl ShardBatch {
             };
             answered.inspect(|(_, its)| stages = *its).map(|(replies, _)| Ok(replies))
         };
+
         if let Ok(Ok(outputs)) = &mut result
             && lent.calls.iter().any(concerns_polls)
         {

@@ -9,7 +9,6 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::future::OptionFuture;
 use steadfast_codec::limits;
 use steadfast_raft::replica::write::returning::as_one_client;
 use steadfast_state::entry::call::RedisReply;
@@ -61,6 +60,7 @@ pub(crate) fn open_wire<'a, S: AsyncRead + Unpin>(
     BufferedRedisConnection::new(stream, Arc::clone(client), held, port.timeout.closes_connection, read_ahead_bytes)
 }
 
+/// Serves a client until it leaves. Each iteration runs the commands that have arrived, or else waits for more.
 async fn serve_commands<S>(
     wire: &mut BufferedRedisConnection<ReadAheadStream<S>>,
     session: &mut RedisSession,
@@ -70,41 +70,24 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut parser = RespParser::new(port.node.tuning().request_limits);
-    let (mut requests, mut pipeline) = (Vec::new(), CommandPipeline::default());
+    let mut requests = Vec::new();
+    let mut pipeline = CommandPipeline::default();
     loop {
+        // Parse the whole commands in the input buffer. A client that has not logged in gets little memory.
         wire.stream.is_allowed = !session.needs_login();
         let parsed = wire.parse_buffered(&mut parser, session.needs_login(), &mut requests);
         let was_silent = requests.is_empty();
+
+        // Run them all before reading on, so that a client's commands take effect in the order sent.
         if !was_silent {
             yield_if_batch_is_full(requests.len()).await;
-            let arrived = wire.stamp_input();
-            port.clients.touch_last_request_time(&wire.client, arrived);
-            session.log_out_if_revoked();
-            'executed: {
-                let mut requests = requests.drain(..);
-                let classified = session.take_ordinary_calls(&mut requests, &mut pipeline);
-                let (keys, time) = (session.login.node.keys(), arrived..arrived + port.timeout.duration);
-                let lent = (classified.is_none() && requests.len() == 0).then_some(&mut pipeline.lent_calls);
-                let member = lent.and_then(|lent| keys.join_round(lent, session.consistency, time));
-                let served = OptionFuture::from(member).await;
-                if let Some(Ok(served)) = &served
-                    && let Some(args) = session.reply_directly(&mut pipeline.lent_calls, (arrived, served), wire)
-                {
-                    parser.reuse(args);
-                    break 'executed;
-                }
-                match served {
-                    Some(served) => Box::pin(session.hand_to_pipeline(&mut pipeline, (arrived, served), wire)).await?,
-                    None => pipeline.push_lent_calls(),
-                }
-                session.execute_pipeline(classified, requests, &mut pipeline, wire).await?;
-                pipeline.recycle();
-                pipeline.end_doubt_if(|| parser.is_idle() && wire.is_input_drained());
-            }
+            session.run_requests(requests.drain(..), &mut parser, &mut pipeline, wire).await?;
             recycle_list(&mut requests);
             wire.recycle_input();
             wire.memory.release_commands(parser.held_bytes(), session.transaction.reserve_and_return_shortfall());
         }
+
+        // After malformed input, nothing tells where the next command begins.
         if let Err(error) = parsed {
             wire.replies.put(&RedisReply::Failed(error.to_string().into()), session.protocol);
             wire.send_replies(0).await?;
@@ -115,8 +98,12 @@ where
             wire.send_replies(0).await?;
             return wire.close().await;
         }
+
+        // Send the replies. Wait for input only when nothing was parsed: the buffer may hold more than one batch.
         let deadline = session.login_deadline;
         if !wire.replies.is_empty() {
+            // Timeouts at a node that is unfit or without a majority would go on, so its clients should connect
+            // elsewhere.
             if wire.replies.has_timed_out && !session.allows_stale_reads && port.sends_clients_away() {
                 wire.client.close_gracefully();
             }
@@ -129,7 +116,6 @@ where
             wire.shutdown_and_discard_input().await;
             return Ok(());
         } else if was_silent {
-            // Only now: the input may hold more commands than one batch.
             let is_listening = || session.subscriptions.is_subscribed() || session.monitor.is_some();
             // A client whose command waits for memory is not idle.
             let is_idle =

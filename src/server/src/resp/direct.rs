@@ -5,16 +5,17 @@
 use std::vec::Drain;
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use steadfast_raft::node::api::RequestError;
 use steadfast_service::keys::rounds::{ClientCalls, Served};
 use steadfast_state::entry::call::RedisReply;
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::batch::{BatchRun, RespShardBatchExecutor};
 use super::clients::RedisClientDisconnected;
 use super::dispatch::{ClassifiedRedisCommand, names_code};
-use super::parser::RespRequest;
+use super::parser::{RespParser, RespRequest};
 use super::pipeline::CommandPipeline;
 use super::recycle::recycle_calls;
 use super::session::{RedisSession, ReplyMode};
@@ -22,13 +23,53 @@ use super::wire::BufferedRedisConnection;
 use crate::listener::SMALL_BYTES;
 
 impl RedisSession {
+    /// Runs the commands that have arrived together, and appends their replies to the connection's buffer.
+    pub(super) async fn run_requests(
+        &mut self,
+        mut requests: Drain<'_, RespRequest>,
+        parser: &mut RespParser,
+        pipeline: &mut CommandPipeline,
+        wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
+    ) -> Result<(), RedisClientDisconnected> {
+        let arrived = wire.stamp_input();
+        self.port.clients.touch_last_request_time(&wire.client, arrived);
+        self.log_out_if_revoked();
+
+        // If all commands are ordinary, they join a round. None takes them if another node leads their shard.
+        let classified = self.take_ordinary_calls(&mut requests, pipeline);
+        let are_all_ordinary = classified.is_none() && requests.len() == 0;
+        let time = arrived..arrived + self.port.timeout.duration;
+        let lent = are_all_ordinary.then_some(&mut pipeline.lent_calls);
+        let member = lent.and_then(|lent| self.login.node.keys().join_round(lent, self.consistency, time));
+        let served = OptionFuture::from(member).await;
+
+        // The usual case ends here.
+        if let Some(Ok(served)) = &served
+            && let Some(args) = self.reply_directly(&mut pipeline.lent_calls, (arrived, served), wire)
+        {
+            parser.reuse(args);
+            return Ok(());
+        }
+
+        // The pipeline does the rest. It gets the round's results with the calls, so that it does not run them again.
+        match served {
+            Some(served) => Box::pin(self.hand_to_pipeline(pipeline, (arrived, served), wire)).await?,
+            None => pipeline.push_lent_calls(),
+        }
+        self.execute_pipeline(classified, requests, pipeline, wire).await?;
+        pipeline.recycle();
+        pipeline.end_doubt_if(|| parser.is_idle() && wire.is_input_drained());
+        Ok(())
+    }
+
     /// Moves the first requests to the pipeline's lent calls, for as long as they are ordinary. Returns the next command
     /// if it has been classified.
-    pub(super) fn take_ordinary_calls(
+    fn take_ordinary_calls(
         &mut self,
         requests: &mut Drain<'_, RespRequest>,
         pipeline: &mut CommandPipeline,
     ) -> Option<ClassifiedRedisCommand> {
+        // Each of these states changes how a command runs or replies, which only the pipeline knows.
         if self.tracking.on.is_some()
             || self.allows_stale_reads
             || self.reply_mode == ReplyMode::SkipsNext
@@ -37,6 +78,7 @@ impl RedisSession {
         {
             return None;
         }
+
         let ClientCalls { calls, summaries, .. } = &mut pipeline.lent_calls;
         calls.reserve(requests.len());
         summaries.reserve(requests.len());
@@ -56,7 +98,7 @@ impl RedisSession {
 
     /// Appends the replies that a round has given, if each call has one and they need no reserved memory. Then returns a
     /// list of arguments to use again.
-    pub(super) fn reply_directly<S>(
+    fn reply_directly<S>(
         &self,
         lent: &mut ClientCalls,
         (arrived, served): (Instant, &Served),
@@ -67,6 +109,7 @@ impl RedisSession {
         if replies.len() < calls.len() || SMALL_BYTES < bytes || replies.iter().any(|it| it.failure().is_some()) {
             return None;
         }
+
         self.port.record_command_stats(calls, replies, &self.client, (served.at - arrived, served.stages));
         wire.has_written |= summaries[0].is_write;
         wire.replies.reserve(bytes + 8 * replies.len());
@@ -76,13 +119,14 @@ impl RedisSession {
             }
             wire.replies.put(reply, self.protocol);
         }
+
         let args = std::mem::take(&mut calls[0].args);
         recycle_calls(lent);
         Some(args)
     }
 
     /// Leaves to the pipeline what a round has made of its lent calls.
-    pub(super) async fn hand_to_pipeline(
+    async fn hand_to_pipeline(
         &self,
         pipeline: &mut CommandPipeline,
         (arrived, served): (Instant, Result<Served, RequestError>),
@@ -93,9 +137,9 @@ impl RedisSession {
         let (client, node, consistency) = (&*self.client, &self.login.node, self.consistency);
         let sender = RespShardBatchExecutor { client, node, consistency, tracking: None };
         let run = BatchRun { result, took: arrived.elapsed(), stages };
-        let round = pipeline.adopt_run(&self.port, sender, run, &mut wire.memory).await;
+        let wave = pipeline.adopt_run(&self.port, sender, run, &mut wire.memory).await;
         wire.has_written |= pipeline.has_written();
         pipeline.write_replies(&mut wire.replies, self.protocol);
-        pipeline.make_room_after_round(round, wire).await
+        pipeline.make_room_after_wave(wave, wire).await
     }
 }

@@ -90,6 +90,7 @@ impl RedisSession {
         let mut fetched = FetchedCode::default();
         let (mut requests, mut yields_left) = (requests.peekable(), YIELDS_PER_PIPELINE_MAX);
         loop {
+            // Find out how the next command runs.
             let dispatch = if let Some(first) = classified.take() {
                 first
             } else {
@@ -108,6 +109,8 @@ impl RedisSession {
             if self.reply_mode == ReplyMode::SkipsNext {
                 self.reply_mode = ReplyMode::SkipsThis;
             }
+
+            // A command that could take an item lets the clients go first that are blocked on it.
             if let ClassifiedRedisCommand::Batched(prepared) = &dispatch
                 && let Some(keys) = self.contested_keys(&prepared.call).filter(|_| 0 < yields_left)
             {
@@ -115,6 +118,8 @@ impl RedisSession {
                 self.execute_queued_calls(pipeline, wire).await?;
                 self.port.wait_queues.let_waiters_go_first(keys).await;
             }
+
+            // Commands on keys are only queued, so that many share a request. Any other runs the queue first.
             self.track(&dispatch);
             match dispatch {
                 ClassifiedRedisCommand::Batched(prepared) => {
@@ -149,6 +154,7 @@ impl RedisSession {
                 (self.reply_mode, wire.replies.is_muted) = (ReplyMode::On, false);
             }
         }
+
         self.execute_queued_calls(pipeline, wire).await?;
         if self.tracking.on.is_some() {
             Box::pin(self.finish_tracking(wire)).await;
@@ -312,7 +318,8 @@ impl RedisSession {
             let must_be_fresh = wire.has_written || self.transaction.is_watching() || tracking.is_some();
             let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
             let consistency = if self.allows_stale_reads && !must_be_fresh { stale } else { self.consistency };
-            // This includes the values that an `MGET` has read so far.
+
+            // A reply that is too large to hold is streamed. `kept` includes the values that an `MGET` has read so far.
             let kept = pipeline.buffered_reply_bytes();
             if let Some(read) = pipeline.take_large_read() {
                 let open = async { open_large_read(read?, &self.login.node, consistency).await };
@@ -321,6 +328,8 @@ impl RedisSession {
                 wire.memory.reserve_replies_or_overdraw(pipeline.buffered_reply_bytes() + wire.replies.len());
                 continue;
             }
+
+            // Run the next wave. Memory for its replies is reserved first, since a write's reply cannot be made again.
             let sender =
                 RespShardBatchExecutor { client: &self.client, node: self.node_for_calls(), consistency, tracking };
             let in_flight = pipeline.reserve_wave(sender, wire).await?;
@@ -479,6 +488,8 @@ impl RedisSession {
             return ClassifiedRedisCommand::Refused(why);
         }
         self.show_to_monitors(&args);
+
+        // The connection itself handles commands without keys, and queues those of a transaction.
         if !self.is_logged_in_and_not_in_multi() || self.is_subscribe_only() {
             return ClassifiedRedisCommand::Connection(args);
         }
@@ -488,12 +499,16 @@ impl RedisSession {
         if operation.keys == KeySpec::NONE || operation.keys.first == 2 && is_keyless_subcommand(&args) {
             return ClassifiedRedisCommand::Connection(args);
         }
+
+        // A command with a list of keys, such as `MGET`, may run slot by slot.
         args.remove(0);
         if operation.keys.last < 0
             && let Some(split) = split_by_slot(&self.port, self.db, (number, operation), &args).transpose()
         {
             return split.map_or_else(ClassifiedRedisCommand::Refused, ClassifiedRedisCommand::Split);
         }
+
+        // Check the arguments now, so that a malformed command never enters the log.
         let is_no_touch = self.is_no_touch && self.port.node.cluster_has(Feature::KeyLookups);
         let lookup_mode = if is_no_touch { LookupMode::NoTouch } else { LookupMode::Normal };
         let call = RedisCall { operation: number, db: self.db, args, lookup_mode };

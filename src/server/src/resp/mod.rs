@@ -11,6 +11,7 @@
 //!     session      the connection's state
 //!     transaction  WATCH, MULTI, EXEC
 //!     pipeline     operations of `steadfast_state::commands` -> replies, in order
+//!       wave       which commands run together
 //!       batch      one shard's commands in one request
 //!       split      commands about several slots: MGET and similar
 //!     pop          blocking pops: BLPOP and similar

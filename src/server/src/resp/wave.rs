@@ -1,4 +1,4 @@
-//! Which of a pipeline's commands run together, and where (decision 23).
+//! A *wave* is those of a pipeline's commands that run together. This module plans which, and where (decision 23).
 //!
 //! ```text
 //!   shards of the commands   1 1 2 3 1 4

@@ -192,12 +192,14 @@ impl SetOptions {
     }
 }
 
+/// Parses the arguments, and runs `args.write`'s closure only when an entry is applied. So the same code checks a
+/// command before it is logged.
 fn parse_set(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     let (key, value) = (args.next_key()?, args.next_value()?);
     let options = SetOptions::parse(args)?;
     args.write(|edit| {
         let returned = if options.returns_old { value_reply(edit, &key)? } else { RedisReply::Done };
-        let may = match &options.condition {
+        let is_allowed = match &options.condition {
             // GET has counted the key already. As in Redis, a comparison is no miss.
             Some(condition) if options.returns_old || edit.get(&key).is_none() => {
                 condition.holds(edit.get_string(&key)?)?
@@ -205,7 +207,7 @@ fn parse_set(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
             Some(condition) => condition.holds(edit.read_string(&key)?)?,
             None => options.allows_existence(edit, &key),
         };
-        if !may {
+        if !is_allowed {
             return Ok(if options.returns_old { returned } else { RedisReply::Nil });
         }
         edit.put_and_report_if_existed(&key, &value, options.deadline(edit, &key));

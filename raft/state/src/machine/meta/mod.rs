@@ -10,10 +10,10 @@
 //!   Place{shard, nodes} --> the shard has a change in progress - Changed --> new replicas, or the old
 //! ```
 //!
-//! The map is part of the state of shard 0, the *meta* shard; in other shards it holds only namespaces and the cordon. All
-//! nodes follow it: it lists the replicas that a node must have and the preferred leaders. It is not
-//! authoritative for slot ownership, which each shard records itself, and the map may lag. Nor for voters:
-//! it gives the target, which each shard's leader carries out and reports.
+//! The map is part of the state of shard 0, the *meta* shard; in other shards it holds only namespaces and the cordon.
+//! All nodes follow it: it lists the replicas that a node must have and the preferred leaders. It is not authoritative
+//! for slot ownership, which each shard records itself, and the map may lag. Nor for voters: it gives the target, which
+//! each shard's leader carries out and reports.
 //!
 //! # Invariants
 //!
