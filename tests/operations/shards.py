@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import exceptions
 import install
 from catalog import APPS, Workspace
 from launcher import Cluster
@@ -14,20 +15,22 @@ from queues import Queue
 from resp import Client, ask
 from testbed import Testbed, redis_port, split_a_shard
 
-CHANGES = 200
-# The allocator keeps 10 to 30 MiB more after many changes, whether they were 200 or 1,000. A replica that is never freed
-# takes about 1 MiB for each change.
-RETAINED_MIB_MAX = 50
+# The node is looked at after each series of changes. The allocator's pages have settled by the end of the second.
+SERIES = 4
+CHANGES_PER_SERIES = 200
 SPLIT_WAIT_S = 200
 WAKE_UP_S_MAX = 2
 PAGES = 800
 
 
 def resources(ours: Cluster) -> dict[str, int]:
-    """The least that the first node takes within a while, since idle threads and free pages go by themselves."""
+    """The least that the first node takes within a while, since idle threads and free pages go by themselves.
+
+    Its memory is without the pages of the program, which the kernel loads and drops as it likes.
+    """
     process, least = Path(f"/proc/{ours.process(1).pid}"), dict[str, int]()
     for _ in range(15):
-        [resident_kib] = re.findall(r"VmRSS:\s*(\d+)", (process / "status").read_text())
+        [resident_kib] = re.findall(r"RssAnon:\s*(\d+)", (process / "status").read_text())
         now = {"MiB": int(resident_kib) >> 10, "threads": len(os.listdir(process / "task")),
                "descriptors": len(os.listdir(process / "fd")), "files": sum(1 + len(it[2]) for it in os.walk(ours.folder))}
         least = {name: min(count, least.get(name, count)) for name, count in now.items()}
@@ -36,16 +39,23 @@ def resources(ours: Cluster) -> dict[str, int]:
 
 
 def many_changes(bed: Testbed) -> None:
-    ours, taken = bed.cluster(1, 1), []
-    ask(redis_port(ours), "MSET", *(word for number in range(2_000) for word in (number, "x" * 100)))
-    for count in 10, CHANGES - 10:
+    """Memory must level off: the least of the second half is compared with the most of the first."""
+    def change(count: int) -> dict[str, int]:
         for _ in range(count // 2):
             split_a_shard(ours)
             ours.cli("shard", "merge", *(shard["id"] for shard in ours.data_shards()), "--yes", "--wait")
-        taken.append(resources(ours))
-    print(f"after 10 changes {taken[0]}, after {CHANGES} {taken[1]}")
-    assert taken[1]["MiB"] - taken[0].pop("MiB") <= RETAINED_MIB_MAX
-    assert all(taken[1][name] <= 1.2 * first for name, first in taken[0].items())
+        taken = resources(ours)
+        print(f"after {count} more changes: {taken}", flush=True)
+        return taken
+
+    ours = bed.cluster(1, 1)
+    ask(redis_port(ours), "MSET", *(word for number in range(2_000) for word in (number, "x" * 100)))
+    first = change(10)
+    later = [change(bed.rounds * CHANGES_PER_SERIES) for _ in range(SERIES)]
+    mib = [it["MiB"] for it in later]
+    grown_mib = min(mib[SERIES // 2:]) - max(mib[:SERIES // 2])
+    assert grown_mib <= exceptions.bound("memory-after-many-changes"), f"memory keeps growing: {mib} MiB"
+    assert all(later[-1][name] <= 1.2 * first[name] for name in first.keys() - {"MiB"})
 
 
 def split_for_room(bed: Testbed) -> None:
