@@ -11,7 +11,7 @@ from contents import contents
 from disasters import fill, start_standby
 from from_redis import LIBRARY
 from launcher import HOST, Cluster, await_condition
-from resp import Client, Refusal, ask, reply_of
+from resp import Client, ask, reply_of
 from testbed import Testbed, Tool, is_handshake, redis_port
 
 SWITCHES = 10
@@ -33,7 +33,7 @@ def counting(sites: list[Cluster]) -> Iterator[None]:
         increments, last = [["INCR", f"{{{tag}}}{client}"] for tag in "abc"], 0
         with Client(redis_port(sites[0])) as one, Client(redis_port(sites[1])) as other:
             for site in itertools.takewhile(lambda _: not stopped.wait(0.005), itertools.cycle([one, other])):
-                if isinstance(counts := site.pipeline([["MULTI"], *increments, ["EXEC"]])[-1], list) and not all(isinstance(it, Refusal) for it in counts):
+                if isinstance(counts := site.pipeline([["MULTI"], *increments, ["EXEC"]])[-1], list):
                     assert counts == 3 * [last + 1], f"{counts} follows the acknowledged {last}"
                     last += 1
         return last

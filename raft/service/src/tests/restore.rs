@@ -8,7 +8,7 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::meta::{CordonHolder, MetaCommand, RestoreCordon, RestoreRecord, RestoreRefusal};
 
-use super::cross_shard::bootstrap;
+use super::cross_shard::{bootstrap, shard_of};
 use super::eviction::{bootstrap_with_policy, memory_limited_options};
 use super::sessions::{deadline, run};
 use super::*;
@@ -167,6 +167,33 @@ fn restore_evicts_nothing_and_neither_does_the_cluster_afterwards_if_it_fits() {
             finish(&hosts[0], attempt).await.expect("it holds the cordon");
             sleep(Duration::from_secs(5)).await;
             assert_eq!(node.keys().count_keys(Database::ZERO, deadline()).await == Ok(count), is_kept);
+        });
+    }
+}
+
+/// A cordon reaches the shards one by one, when a switch raises it and when a promotion lowers it.
+#[test]
+fn request_across_shards_is_refused_whole_while_one_of_them_follows() {
+    const FOLLOWING: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Following));
+    for count in [3, 5] {
+        with_hosts(count, |hosts, _fabric| async move {
+            let [a, b, ..] = bootstrap(&hosts).await;
+            let node = &hosts[0].node;
+            let cordon =
+                MetaCommand::RestoreCordon(RestoreCordon { number: 1, holder: Some(CordonHolder::Replicator) });
+            let shards = std::iter::once(shard_of(&hosts, b));
+            crate::settings::send_to_data_shards(&node.inner, &cordon, shards, deadline()).await.expect("it serves");
+
+            let increment = |key: &'static str| {
+                node.commands().parse_call(Database::ZERO, b"INCR", vec![key.into()]).expect("it is valid")
+            };
+            let transaction = node.keys().exec_transaction(Vec::new(), vec![increment(a), increment(b)], deadline());
+            assert_eq!(transaction.await, Err(FOLLOWING));
+            let script = "redis.call('INCR', KEYS[1]) return redis.pcall('INCR', KEYS[2])";
+            for words in [&["MSET", a, "1", b, "1"][..], &["EVAL", script, "2", a, b]] {
+                assert_eq!(run(node, words).await, Err(FOLLOWING), "{words:?}");
+            }
+            assert_eq!(run(node, &["EXISTS", a, b]).await, Ok(RedisReply::Integer(0)));
         });
     }
 }

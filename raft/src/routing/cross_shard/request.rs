@@ -10,6 +10,7 @@ use steadfast_codec::types::{Revision, ShardId, Slot};
 use steadfast_codec::{ByteSink, DecodeError, Encode};
 use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, Interruption};
 use steadfast_state::entry::call::ScriptTimeLimit;
+use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::limit::NEEDS_FULL_RUN;
@@ -33,6 +34,8 @@ use crate::routing::request::{
     Attempt, AttemptResult, RequestRoute, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest,
 };
 use crate::routing::write::overloaded_error;
+
+const FOLLOWING: RequestRefusal = RequestRefusal::Restore(RestoreRefusal::Following);
 
 /// The shortest time limit of the pause of writes at a request's shards. A stalled participant delays the others for so
 /// long.
@@ -127,6 +130,7 @@ impl RequestRouter {
                     plan.runs_alone |= more.runs_alone;
                     plan.hold_time = plan.hold_time.max(more.hold_time);
                 }
+                AttemptOutcome::Interrupted(Interruption::Following) => return Err(FOLLOWING.into()),
                 AttemptOutcome::Interrupted(Interruption::WorkspaceLost) => plan.runs_alone = true,
                 AttemptOutcome::Interrupted(Interruption::Unavailable(shard)) => {
                     self.wait_for_participant(shard, deadline).await?;
@@ -266,6 +270,7 @@ impl RequestRouter {
                     self.wait_for_participant(shard, deadline).await?;
                     continue;
                 }
+                Some(Err(CrossShardError::Interrupted(Interruption::Following))) => return Err(FOLLOWING.into()),
                 Some(Err(CrossShardError::Interrupted(Interruption::WorkspaceLost))) => continue,
                 // The coordinator's batches run such a request, and find out what keeps the shards from being held.
                 None if is_answer && HOLD_TIME_MIN * VIEW_HOLD_MULTIPLE_MAX <= hold_time => None,

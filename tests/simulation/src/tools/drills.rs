@@ -364,10 +364,7 @@ impl Counter {
 
     async fn count(&mut self, sites: [&Site; 2]) {
         for site in sites.iter().cycle() {
-            // A transaction that meets the cordon may have each of its commands refused.
-            let is_applied =
-                |replies: &Vec<Value>| replies.last().is_some_and(|it| !it.items().iter().all(Value::is_error));
-            if let Some(replies) = site.try_commands(&self.transaction()).await.filter(is_applied) {
+            if let Some(replies) = site.try_commands(&self.transaction()).await {
                 self.check(replies);
             }
             sleep(Duration::from_millis(20)).await;

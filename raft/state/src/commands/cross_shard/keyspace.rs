@@ -22,6 +22,7 @@ use super::workspace::{
     WorkspaceRequest, WriteEffect,
 };
 use crate::commands::key::cursors::ShardScanCursors;
+use crate::entry::meta::RestoreRefusal;
 use crate::entry::modifiers::Idempotency;
 use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::WriteResult;
@@ -68,13 +69,15 @@ pub struct WorkspaceHandle {
     pub local: Option<Workspace>,
 }
 
-/// Why a request across shards could not run to its end, and must be tried again. Later variants are worse.
+/// Why a request across shards could not run to its end. Later variants are worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interruption {
     /// The request has a script that needs more than a brief run.
     SlowScript,
     /// The request needs this shard, which granted no hold.
     Unavailable(ShardId),
+    /// The request writes to a shard that follows another store. Its other shards may not do so yet, or any more.
+    Following,
     /// A workspace on another node no longer answers, so no request of the batch may be committed.
     WorkspaceLost,
 }
@@ -385,6 +388,11 @@ impl CrossShardKeyspace {
                 self.written_bytes += encoded.len();
                 self.participant(shard)?.writes.push(RecordedWrite { savepoint, encoded, effect });
             }
+        }
+        // As one call's failure, this refusal would divide a transaction. Workspaces of release 0.5 send no other type.
+        let is_refusal = |it: &PartWriteResult| matches!(it, PartWriteResult::Failed(why) if *why == Failure::from(RestoreRefusal::Following));
+        if outcomes.iter().any(is_refusal) {
+            return Err(self.interrupt(Interruption::Following));
         }
         Ok(outcomes)
     }
