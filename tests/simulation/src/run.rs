@@ -83,9 +83,7 @@ pub(crate) fn catch_panics<T: Default + Send>(simulate: impl FnOnce() -> T + Sen
 fn run_and_judge(script: &Script, keeps_trace: bool) -> RunReport {
     let (mut report, evidence) = paused_runtime().block_on(async {
         let cluster = SimCluster::new(script, keeps_trace);
-        // A swap brings the keys of the other database into that of the restricted user.
-        // See exceptions.toml: leaks-beside-swaps.
-        let clients = Clients::new(&cluster, script.mentions("-select") && !script.mentions("SWAPDB"));
+        let clients = Clients::new(&cluster, script.mentions("-select"));
         let evidence = runtime::with_seed(cluster.seed, Box::pin(simulate(script, &clients))).await;
         let (violations, notes, trace) = (cluster.violations(), cluster.notes(), cluster.trace.take_lines());
         let (history, simulated_ms) = (std::mem::take(&mut *clients.history.lock()), cluster.history.now_ms());

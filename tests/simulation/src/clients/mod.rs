@@ -12,6 +12,7 @@
 
 pub(crate) mod observers;
 pub(crate) mod slot_maps;
+mod swaps;
 mod variables;
 pub(crate) mod wire;
 
@@ -27,6 +28,7 @@ use steadfast_sys::runtime::{self, Task};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::observers::TrackedReads;
+use self::swaps::SwapHistory;
 use self::variables::Variables;
 use self::wire::Wire;
 use crate::cluster::machine::host_name;
@@ -85,8 +87,9 @@ pub(crate) struct Clients {
     pub(crate) history: Mutex<Vec<Exchange>>,
     /// The first form of each line with an idempotency key: a repeat must not differ.
     keyed: Mutex<BTreeMap<String, Vec<SentRequest>>>,
-    /// Whether the restricted user is confined to the keys that were written to database 0.
+    /// Whether the restricted user is confined to database 0.
     is_app_confined: bool,
+    swaps: Mutex<SwapHistory>,
 }
 
 #[derive(Debug)]
@@ -145,8 +148,8 @@ impl ClientProfile {
 
 impl Clients {
     pub(crate) fn new(cluster: &Arc<SimCluster>, is_app_confined: bool) -> Arc<Self> {
-        let (variables, history, keyed) = Default::default();
-        Arc::new(Self { cluster: Arc::clone(cluster), variables, history, keyed, is_app_confined })
+        let (variables, history, keyed, swaps) = Default::default();
+        Arc::new(Self { cluster: Arc::clone(cluster), variables, history, keyed, is_app_confined, swaps })
     }
 
     /// Takes a client through its lines. Returns its last connection, and the exchanges that it has left behind.
@@ -247,7 +250,8 @@ impl Clients {
 
     async fn send(&self, connection: &mut Connection, requests: &[SentRequest]) -> Option<()> {
         let (client, mut bytes) = (&connection.client, Vec::new());
-        for SentRequest { words, .. } in requests {
+        for SentRequest { text, words } in requests {
+            self.swaps.lock().note_request(text);
             match client.protocol {
                 Protocol::Redis => wire::encode_redis(words, &mut bytes),
                 Protocol::Http => wire::encode_http(words, self.token(client).as_deref(), &mut bytes),
@@ -296,6 +300,14 @@ impl Clients {
             }
             replies.push(reply);
         }
+        // A swap in a transaction ends with its pipeline. After an error or without `EXEC`, it may be yet to come.
+        let is_unsure = |reply: &Value| reply.any(&Value::is_error);
+        let is_queued = replies.last() == Some(&Value::text("QUEUED"));
+        if client.protocol == Protocol::Redis && !is_queued && !replies.iter().any(is_unsure) {
+            for request in &requests {
+                self.swaps.lock().note_end(&request.text);
+            }
+        }
         // The next request on a connection that is known to close would only have an unknown outcome.
         Some(replies).filter(|all| !recorded || all.iter().all(|it| it.get("connection").as_str() != "close"))
     }
@@ -320,7 +332,8 @@ impl Clients {
 
     /// Checks that the restricted user is told of no key that it may not see, unless its `request` has named it.
     fn check_discretion(&self, client: &ClientProfile, request: &str, told: &Value) {
-        let hidden = [Some(HIDDEN_KEY), self.is_app_confined.then_some(OTHER_DATABASE_KEY)];
+        let is_out_of_reach = self.is_app_confined && !self.swaps.lock().may_have_moved_key;
+        let hidden = [Some(HIDDEN_KEY), is_out_of_reach.then_some(OTHER_DATABASE_KEY)];
         let is_leaked = |name: &str| !request.contains(name) && told.mentions(name);
         if client.is_restricted() && hidden.into_iter().flatten().any(is_leaked) {
             self.cluster.report_violation(format!("a user sees what its role forbids: {} gets {told}", client.name));
