@@ -5,7 +5,8 @@
 //!   a slow entry    applied to a copy, on a thread of its own; the copy then replaces the content
 //! ```
 //!
-//! Readers see the content before a slow entry until it is done, which is right: it has not been acknowledged.
+//! Readers see the content before a slow entry until it is done. A linearizable read that must see the entry waits for
+//! it.
 
 use std::io;
 use std::sync::Arc;
@@ -105,11 +106,11 @@ impl StateMachineAdapter {
             let indirect_bytes = entry.map_or(0, |entry| retained_indirectly(&content.state, entry));
             let ApplyOutcome { replies, mut changes } = self.replica.apply_entry(&committed, &mut content);
 
-            // Every replica records the outcomes, since the next leader may be asked for them.
             if responder.is_some() {
                 self.replica.note_changes_as_leader(&mut changes, &content.state);
             }
             self.replica.hashes.keep_if_asked(&committed, &content);
+            // Followers record the outcomes too, since the next leader may be asked for them.
             self.replica.record_outcomes(&committed, &replies);
             self.replica.wake_watchers_and_update_usage(&committed, &content, changes);
 

@@ -94,7 +94,8 @@ pub trait ReadQuery: Send + Sync {
 
     fn slot(&self) -> Option<Slot>;
 
-    /// Reads as of the time that `stamp` returns, which matters only for TTLs.
+    /// Reads as of the time that `stamp` returns, which decides what has expired. If the leader does not know the time
+    /// yet, calls fail with `NotLeader`, and so does the lookup of a key with a TTL.
     fn look_up(
         &self,
         shard: &Shard,
@@ -226,8 +227,8 @@ impl Shard {
         Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body))
     }
 
-    /// Reads at the leader's time, which is `stamp` at first if `stamp` is given. What has expired by then is logged
-    /// before the read returns, so that it stays expired whoever reads next.
+    /// Reads at the leader's time, which is `stamp` at first, or else what its clock says. What has expired by then is
+    /// logged before the read returns, so that it stays expired whoever reads next.
     pub(super) async fn read_as_leader<Q: ReadQuery>(
         &self,
         query: &Q,

@@ -507,7 +507,7 @@ fn openraft_config(timers: RaftTimers, guard: RestartElectionGuard) -> Result<Co
         max_payload_entries: 4_096,
         enable_pre_vote: Some(true),
         enable_elect: !guard.is_active(),
-        // Unsafe where the committed position may be lost, and ours is written without a sync.
+        // A restarted leader would stand for election at once, whatever the restart guard says.
         enable_leader_restore: Some(false),
         // A follower that loses acknowledged entries is stopped, see [`network`]. If one goes
         // undetected, resending the entries is better than leaving it without them.

@@ -134,6 +134,7 @@ impl WriteOutcomes {
         let is_dropped = sender.is_some_and(|it| id.boot < it.boot || id.sequence < it.kept_from);
         match sender.filter(|it| it.boot == id.boot).and_then(|it| it.get(id.sequence)) {
             Some(result) => result.clone().map_or(WriteOutcome::Forgotten, WriteOutcome::Applied),
+            // Positions are ordered by term first, so this holds whenever the snapshot could contain the write.
             None if is_dropped || Some(sent_after) < self.snapshot => WriteOutcome::Forgotten,
             None => WriteOutcome::NotApplied,
         }

@@ -158,6 +158,7 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     ) -> AttemptResult<Self::Response> {
         let wants_quorum = self.consistency == ReadConsistency::Linearizable;
         let mut response = if wants_quorum && sender.is_some_and(|sender| shard.has_majority_with(sender)) {
+            // This only holds the read back while its connection has no room for responses.
             wait_for_second_poll().await;
             shard.read_confirmed(&self.query, deadline).await.map_err(|it| router.map_read_error(shard, it))?
         } else {

@@ -1,4 +1,5 @@
-//! A write takes effect exactly once, even if its leader fails before it answers (decision 3).
+//! A write is sent again after a failover, and still takes effect at most once (decision 3). If nobody can tell in time
+//! what became of it, its client is told that the outcome is unknown.
 //!
 //! ```text
 //!   this node                         leader of term 5          leader of term 6
@@ -10,8 +11,9 @@
 //! # Why "not applied" is final
 //!
 //! A write is proposed only in the term that it names. If the leader that is asked has a later term, its entry follows
-//! all entries of earlier terms that will ever commit. If it has the same term, it is the same process: its entry follows
-//! what it has proposed, and it refuses the revoked write should that still arrive. No clock is involved.
+//! all entries of earlier terms that will ever commit. If it has the same term, it is the same process, because
+//! openraft lets a restarted leader lead only in a new term. Its entry then follows what it has proposed, and it
+//! refuses the revoked write should that still arrive. No clock is involved.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -305,7 +307,8 @@ impl ShardRequest for OutcomeQuery {
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        // The write may still be on its way, so revoke its tag first.
+        // The write may still be on its way, so revoke its tag first. If its tag has just passed the check, the write
+        // is ahead of the entry below, because one loop proposes both.
         shard.write_outcomes().revoke(self.id);
 
         // Once an empty entry is applied, so is every entry that could hold the write.

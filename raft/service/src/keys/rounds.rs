@@ -7,11 +7,12 @@
 //! ```
 //!
 //! A round belongs to one thread, and to a shard that this node leads. It has no task: its first member runs it. Calls
-//! that it has not answered go on alone, so the router has the only rules for retries and refusals.
+//! that it has not answered go on alone, so a round itself retries nothing.
 //!
 //! # Invariants
 //!
 //! - A read joins only with a ticket of its own for the round's quorum check, which therefore begins after it arrived.
+//!   The same goes for a check of the lease.
 //! - A write goes on alone only if its round was certainly not applied.
 //! - Each member's rights are checked when it joins.
 
@@ -434,6 +435,7 @@ impl<'a> RoundRunner<'a> {
         // Dropping `self` tells the members.
         let at = Instant::now();
         self.outcome = match written {
+            // An undone request has changed nothing. One member may be the cause, so each tries alone.
             Ok(response) if 0 < other_clients && matches!(response.body, WriteResult::Undone(_)) => {
                 RoundOutcome::NotRun
             }

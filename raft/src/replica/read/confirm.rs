@@ -20,9 +20,12 @@
 //! *So every write acknowledged before the reads arrived was acknowledged by V or below V.* Those below
 //! V precede V's first entry in its log, because a leader has all earlier committed entries, and
 //! [`Shard::new_quorum_check_if_leader`] requires an entry of V itself to be applied. V applied its own writes before
-//! acknowledging them; this very process must also be the one that leads with V, since it may have to
-//! reapply what an earlier process applied. Reads run after the check, so there is nothing more to wait
-//! for.
+//! acknowledging them, and in this very process, because openraft lets a restarted leader lead only in a new term. A
+//! commit across shards is acknowledged earlier, but locks its slots until it is applied, and [reads
+//! wait](super::locks).
+//!
+//! *A read must also see what earlier reads saw.* A follower may have applied and shown an entry before this leader
+//! has. So after the check, a read still waits for the highest commit index that was sent: see [`super::read_index`].
 //!
 //! *A peer that has just restarted* may reply: votes are durable before they are granted, so its
 //! recovered vote is no lower. A peer refuses if its replica is not open, is being repaired, has

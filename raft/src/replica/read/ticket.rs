@@ -22,6 +22,7 @@ pub struct ReadTicket(CoalescedRequest<ReadConfirmResult>);
 /// Proof that a replica's state is current for all reads with a ticket for one quorum check.
 #[derive(Clone, Copy, Debug)]
 pub struct Confirmation {
+    /// The leader's time at the check, by which keys expire. `None`: it was not known, so each read asks for it anew.
     stamp: Option<LogTime>,
 }
 
@@ -47,7 +48,7 @@ impl Shard {
     pub fn confirm<'a>(&'a self, ticket: &'a ReadTicket, deadline: Instant) -> BoxFuture<'a, Option<Confirmation>> {
         Box::pin(async move {
             let confirmed = async {
-                // A majority has said, after the reads arrived, that it knows no later leader.
+                // After the reads arrived, a majority knew no later leader. For a lease's ticket, the lease still held.
                 let stamp = ticket.0.response().await.ok()?.ok()?;
 
                 // A follower may have shown a reader entries that are not applied here yet (see `read_index`). Their

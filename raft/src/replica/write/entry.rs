@@ -71,7 +71,7 @@ impl ProposeLoop {
         mut entry: TimestampedLogCommands,
         waiting: Vec<ProposalWaiter>,
         (script_replies, memory): (Vec<Option<ScriptOutcome>>, Vec<GrowthReservation>),
-        leader: Option<OpenraftLeaderId>,
+        leader: OpenraftLeaderId,
     ) {
         debug_assert_eq!(entry.commands.len(), waiting.len(), "replies go to clients by their position");
 
@@ -81,8 +81,7 @@ impl ProposeLoop {
         let mut left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
         let tags = tag_commands(&entry.commands, waiting.iter().map(|it| it.tag), &script_replies, &mut left_bytes);
 
-        let term = leader.as_ref().map(types::term_from_leader_id).unwrap_or_default();
-        let announcement = self.plan_upkeep(&mut entry, term, left_bytes);
+        let announcement = self.plan_upkeep(&mut entry, types::term_from_leader_id(&leader), left_bytes);
         let mut clients = self.collect_clients(&entry, waiting, script_replies, memory);
         // Client commands only: without the slot map there would be no cluster to test.
         if Mutant::AckBeforeQuorum.is_enabled() && entry.commands.iter().any(|it| it.as_write_request().is_some()) {
@@ -111,11 +110,7 @@ impl ProposeLoop {
         let bytes_before = self.replica.state_bytes();
         let synced = (overlap == Overlap::Entries).then(|| self.next_sync());
         let write = self.raft.write(encoded).responder(self.reply_when_applied(clients, proposed_at, done));
-        let handed_over = match leader {
-            Some(leader) => write.with_leader(leader).await,
-            None => write.await,
-        };
-        if let Err(fatal) = handed_over {
+        if let Err(fatal) = write.with_leader(leader).await {
             // The responder went with the entry, so every client learns that the reply is lost.
             tracing::error!(error = %fatal, "the replica stopped");
         }

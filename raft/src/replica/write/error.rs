@@ -24,7 +24,7 @@ pub(crate) enum ProposalError {
     ExpiredInQueue,
     /// The deadline passed while the command's entry was in flight.
     Unconfirmed,
-    /// The command's entry was discarded by this replica, but may have survived on another.
+    /// The command's entry was discarded here, or this replica's disk has stalled. It may commit on the others.
     LeaderChanged,
     /// The replica stopped while processing the command.
     Halted,
@@ -32,6 +32,7 @@ pub(crate) enum ProposalError {
 
 pub(crate) fn classify_write_error(error: &ClientWriteError<OpenraftTypeConfig>) -> ProposalError {
     match error {
+        // openraft gives this error only before it appends. Afterwards it gives `LogEntryDiscarded`.
         ClientWriteError::ForwardToLeader(forward) => match forward.reason {
             ForwardReason::NotLeader | ForwardReason::LeadershipTransfer | ForwardReason::LeaseExpired => {
                 ProposalError::NotLeader

@@ -505,10 +505,11 @@ impl ProposeLoop {
 
     /// Proposes commands, and waits until further ones may follow. Returns those that did not fit beside scripts' writes.
     async fn propose_batch(&mut self, stamp: LogTime, mut batch: Vec<Proposal>) -> Vec<Proposal> {
-        // Bind the entry to this term. A deposed leader must not inject a time of its own, and a tag holds for one
-        // term.
-        let leader = self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
-        self.refuse_invalid_tags(&mut batch, leader.as_ref().map(types::term_from_leader_id));
+        // Bind the entry to this term: its time and its tags hold for no later one, even if this replica leads again.
+        let Ok(leader) = self.raft.as_leader().map(|leader| leader.to_committed_leader_id()) else {
+            return self.fail_batch_as_not_leader(batch.into_iter().map(|it| it.waiting));
+        };
+        self.refuse_invalid_tags(&mut batch, types::term_from_leader_id(&leader));
 
         // An entry removes as many more expired keys as the last may have given deadlines, so expiry keeps up with
         // writes.
@@ -523,11 +524,11 @@ impl ProposeLoop {
 
         // Only the leader runs scripts, on a copy of the state. The entry has their writes instead, in pieces if need
         // be.
-        let Some((effects, growth)) = self.run_scripts(entry, leader.as_ref()).await else {
+        let Some((effects, growth)) = self.run_scripts(entry, &leader).await else {
             return self.fail_batch_as_not_leader(waiting);
         };
         let ResolvedEntry { pieces, entry, script_replies, overflow, lookups: _ } = effects;
-        if self.propose_pieces(pieces, stamp, leader.as_ref(), &waiting[0].reservation).await.is_none() {
+        if self.propose_pieces(pieces, stamp, &leader, &waiting[0].reservation).await.is_none() {
             return self.fail_batch_as_not_leader(waiting);
         }
         let overflow = overflow.into_iter().zip(waiting.split_off(entry.commands.len()));
@@ -537,7 +538,7 @@ impl ProposeLoop {
     }
 
     /// Refuses the writes whose senders may have been told that they were not applied, and so may have sent them again.
-    fn refuse_invalid_tags(&self, batch: &mut Vec<Proposal>, term: Option<LeaderTerm>) {
+    fn refuse_invalid_tags(&self, batch: &mut Vec<Proposal>, term: LeaderTerm) {
         let outcomes = self.replica.lock_outcomes();
         let is_invalid = |it: &mut Proposal| it.waiting.tag.is_some_and(|tag| !tag.is_valid(term, &outcomes));
         self.fail_batch_as_not_leader(batch.extract_if(.., is_invalid).map(|it| it.waiting));

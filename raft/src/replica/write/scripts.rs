@@ -57,9 +57,9 @@ impl ProposeLoop {
     pub(crate) async fn run_scripts(
         &mut self,
         entry: TimestampedLogCommands,
-        leader: Option<&OpenraftLeaderId>,
+        leader: &OpenraftLeaderId,
     ) -> Option<(ResolvedEntry, Vec<GrowthReservation>)> {
-        let mut state = self.state_before_next_entry(leader?).await?.state;
+        let mut state = self.state_before_next_entry(leader).await?.state;
         if Mutant::ScriptIgnoresLocks.is_enabled() {
             mutant_unlock_copy(&mut state, &entry);
         }
@@ -81,7 +81,7 @@ impl ProposeLoop {
         &self,
         pieces: Vec<WriteRequest>,
         stamp: LogTime,
-        leader: Option<&OpenraftLeaderId>,
+        leader: &OpenraftLeaderId,
         reservation: &WalReservation,
     ) -> Option<()> {
         for piece in pieces {
@@ -91,7 +91,7 @@ impl ProposeLoop {
             let _room = reservation.reserve_another(entry.len() as u64).ok()?;
             let (sender, result) = oneshot::channel();
             let responder = ProposalCallback(Box::new(move |result| drop(sender.send(result))));
-            self.raft.write(EncodedEntry(entry)).responder(responder).with_leader(*leader?).await.ok()?;
+            self.raft.write(EncodedEntry(entry)).responder(responder).with_leader(*leader).await.ok()?;
             result.await.ok()?.ok()?;
         }
         Some(())

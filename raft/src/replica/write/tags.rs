@@ -22,8 +22,8 @@ layout!(struct TermTag { term, tag });
 impl TermTag {
     /// Whether a leader of `term` may propose the tagged write. If not, the write's sender may already have been told
     /// that it was not applied.
-    pub(crate) fn is_valid(self, term: Option<LeaderTerm>, outcomes: &WriteOutcomes) -> bool {
-        Some(self.term) == term && !outcomes.is_revoked(self.tag.id)
+    pub(crate) fn is_valid(self, term: LeaderTerm, outcomes: &WriteOutcomes) -> bool {
+        self.term == term && !outcomes.is_revoked(self.tag.id)
     }
 }
 

@@ -115,8 +115,9 @@ impl Coordinator<'_> {
         let started = Instant::now();
         let meta = router.replicas.get(ShardId::META).filter(|meta| router.replicas.is_confirmed_leader(meta));
         let term = meta.as_ref().and_then(Shard::leader_position).map(|position| position.term);
-        let is_stale =
-            |it: &mut QueuedRequest| !meta.as_ref().is_some_and(|m| it.origin.tag.is_valid(term, &m.write_outcomes()));
+        let is_stale = |it: &mut QueuedRequest| {
+            !meta.as_ref().zip(term).is_some_and(|(m, term)| it.origin.tag.is_valid(term, &m.write_outcomes()))
+        };
         for stale in batch.extract_if(.., is_stale) {
             drop(stale.outcome.send(AttemptOutcome::Failed(ServeAttemptError::Retry(None))));
         }
@@ -284,7 +285,7 @@ impl Coordinator<'_> {
         let (hold, content) = held.ok_or(CommitFailure::Aborted)?;
         let scheduled = content.state.cluster_map().scheduled_flush();
         let is_awaited = |it: &QueuedRequest| {
-            it.origin.tag.is_valid(Some(id.term), &meta.write_outcomes())
+            it.origin.tag.is_valid(id.term, &meta.write_outcomes())
                 && it.origin.scheduled_flush.is_none_or(|time| Some(time) == scheduled)
                 && it.withdrawal.try_claim()
         };

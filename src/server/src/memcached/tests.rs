@@ -1,4 +1,4 @@
-//! Clients against a simulated node. `.ci/compare-memcached` covers the responses that are memcached's own.
+//! Clients against a simulated node. `tests/protocols/compare-memcached` covers the responses that are memcached's own.
 
 use std::sync::Arc;
 use std::time::Duration;
