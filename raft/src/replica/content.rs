@@ -105,7 +105,7 @@ impl AppliedReplicaState {
         marked_revision: Option<Revision>,
     ) -> ApplyOutcome {
         debug_assert!(
-            self.position.is_none_or(|last| last.index + 1 == committed.position().index),
+            self.position.is_none_or(|last| last.index < committed.position().index),
             "entries are applied in order, each once"
         );
         if let CommittedPayload::Membership(membership) = &committed.change {

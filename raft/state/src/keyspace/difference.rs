@@ -5,8 +5,9 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::Keyspace;
+use super::order::KeyOrder;
 use super::stored::StoredKeyValue;
-use super::tree::{KeyOrder, KeyTree, KeyTreeNode};
+use super::tree::{KeyTree, KeyTreeNode};
 
 /// How a key differs in the later of two versions of a tree.
 #[derive(Clone, Copy, Debug)]
@@ -24,11 +25,11 @@ struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     fn new(tree: &'a KeyTree<KeyOrder>) -> Self {
-        let (mut node, mut height) = (&tree.root, 0);
+        let (mut node, mut height) = (tree.root(), 0);
         while let KeyTreeNode::Branch(children) = &**node {
             (node, height) = (&children[0].node, height + 1);
         }
-        Self { items: &[], nodes: vec![(&tree.root, height)] }
+        Self { items: &[], nodes: vec![(tree.root(), height)] }
     }
 
     /// Returns the next node, if no item comes before it.

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
 
 use super::event::KeyEffect;
+use super::order::{DeadlineOrder, TreeOrder};
 use super::stored::{StoredKeyValue, StoredString};
-use super::tree::{DeadlineOrder, TreeOrder};
 use super::usage::StoredTotals;
 use super::{Keyspace, KeyspaceWriteView};
 

@@ -178,7 +178,7 @@ impl Keyspace {
 
     fn key_at_byte(&self, mut offset: u64) -> Option<&StoredKeyValue> {
         let mut is_within = |bytes: u64| offset.checked_sub(bytes).inspect(|rest| offset = *rest).is_none();
-        let mut node = &self.stored.root;
+        let mut node = self.stored.root();
         loop {
             match &**node {
                 KeyTreeNode::Branch(children) => {

@@ -25,9 +25,10 @@ use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, S
 
 use self::charge::{Charge, DEADLINE_OVERHEAD_BYTES};
 use self::lookups::{KeyLookups, LookupKind};
+use self::order::{DeadlineOrder, KeyOrder, TreeOrder};
 pub use self::read_view::KeyspaceReadView;
 use self::stored::{CollectionDowncast, FromStoredValue, StoredKeyValue, StoredString};
-use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, KeyTreeNode, TreeOrder};
+use self::tree::{KeyTree, KeyTreeIter, KeyTreeNode};
 use self::usage::{KeyTotals, StoredTotals};
 use crate::context::{CommandContext, ItemVisitBudget, ReplyBudget, SeededRng};
 use crate::entry::eviction::EvictableKeyClass;
@@ -42,6 +43,7 @@ use crate::values::sequence::ItemSequence;
 pub mod access_stats;
 pub mod charge;
 pub mod checkpoints;
+mod deferred;
 pub(crate) mod difference;
 pub mod event;
 mod eviction;
@@ -51,7 +53,9 @@ mod in_place;
 pub(crate) mod inheritance;
 mod locks;
 pub mod lookups;
+pub(crate) mod members;
 pub mod namespaces;
+pub(crate) mod order;
 mod owners;
 mod prefix;
 pub mod quota;
@@ -442,6 +446,12 @@ impl Keyspace {
         Ok(outcome)
     }
 
+    /// Makes writes cheaper for a clone that is dropped soon. See [`deferred`].
+    pub(crate) fn defer_writes(&mut self) {
+        self.stored.defer_writes();
+        self.deadlines.defer_writes();
+    }
+
     /// Returns the number of an invariant that what is stored under `key` breaks. It looks at no other key, so that
     /// assertions can afford it after every entry.
     pub(crate) fn broken_invariant_of(&self, key: &Key) -> Option<u8> {
@@ -475,7 +485,9 @@ impl Keyspace {
     }
 
     pub(crate) fn free_in_steps(self, between: &mut dyn FnMut()) {
-        for root in [self.stored.root, self.deadlines.root] {
+        let roots = [Arc::clone(self.stored.root()), Arc::clone(self.deadlines.root())];
+        drop(self);
+        for root in roots {
             KeyTreeNode::free_in_steps(root, between);
         }
     }
@@ -483,7 +495,7 @@ impl Keyspace {
     /// Takes the keys out, to be read once. Nothing but the tables and the counts of use are valid afterwards.
     pub(crate) fn take_keys(&mut self) -> Arc<KeyTreeNode> {
         (self.deadlines, self.field_deadlines) = Default::default();
-        std::mem::take(&mut self.stored).root
+        Arc::clone(std::mem::take(&mut self.stored).root())
     }
 
     pub fn iter_by_deadline(&self) -> KeyTreeIter<'_> {

@@ -202,7 +202,7 @@ impl Keyspace {
 
     /// Replaces the shard's namespaces. Each takes two descents of the key tree, however many keys it has.
     pub(crate) fn set_namespaces(&mut self, settings: Arc<NamespaceTable>) {
-        let total = self.stored.root.usage();
+        let total = self.stored.root().usage();
         let (mut segments, mut eviction_states, mut before) = (Vec::new(), Vec::new(), StoredTotals::default());
         for namespace in settings.list() {
             let prefix = namespace.prefix.as_bytes();

@@ -40,9 +40,9 @@ impl Keyspace {
     /// Removes the keys of `db` with `prefix`, and returns how many were stored. The cost is the height of the key
     /// tree, and one pass over the deadline index if some of its keys go and others stay.
     fn remove_prefix(&mut self, db: Database, prefix: &[u8]) -> usize {
-        let (before, range) = (self.stored.root.usage(), db.sort_key_range(prefix));
+        let (before, range) = (self.stored.root().usage(), db.sort_key_range(prefix));
         self.stored.remove_range(&range.start, Some(&range.end));
-        let removed = before - self.stored.root.usage();
+        let removed = before - self.stored.root().usage();
         self.totals = self.totals - removed;
         let stays = |due: &StoredKeyValue| due.db() != db || !due.key().starts_with(prefix);
         if removed.expiring_keys == self.deadlines.len() {

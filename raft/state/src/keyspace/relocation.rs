@@ -21,7 +21,7 @@ struct TreeWalk<'a> {
 impl Keyspace {
     pub(crate) fn relocate(&mut self, cursor: &mut RelocationCursor, relocator: &mut dyn Relocator) -> RelocationStep {
         let mut index_entries = Vec::new();
-        let roots = [&mut self.stored.root, &mut self.deadlines.root, &mut self.field_deadlines.root];
+        let roots = [self.stored.root_mut(), self.deadlines.root_mut(), self.field_deadlines.root_mut()];
         let Some(root) = roots.into_iter().nth(cursor.trees) else { return RelocationStep::Done };
         if Arc::get_mut(root).is_none() {
             return RelocationStep::Shared;

@@ -5,10 +5,11 @@ use std::mem;
 use std::sync::Arc;
 
 use super::Keyspace;
+use super::members::FANOUT;
+use super::order::{DeadlineOrder, KeyOrder, TreeOrder};
 use super::stored::StoredKeyValue;
 use super::tree::{
-    DeadlineOrder, FANOUT, KeyOrder, KeyTree, KeyTreeChild, KeyTreeLeaf, KeyTreeNode, TreeOrder, prefetch_items,
-    recompute_separator_prefixes, short_hash,
+    KeyTree, KeyTreeChild, KeyTreeLeaf, KeyTreeNode, prefetch_items, recompute_separator_prefixes, short_hash,
 };
 use super::usage::StoredTotals;
 
@@ -66,7 +67,7 @@ impl Keyspace {
     pub(crate) fn store_sorted(&mut self, keys: SortedItems<KeyOrder>) {
         debug_assert!(self.is_empty(), "it would lose its keys");
         self.stored = keys.into_tree();
-        self.totals = self.stored.root.usage();
+        self.totals = self.stored.root().usage();
         let mut expiring = Vec::with_capacity(self.totals.expiring_keys);
         for stored in self.stored.iter() {
             expiring.extend(stored.deadline().map(|deadline| (deadline, stored)));

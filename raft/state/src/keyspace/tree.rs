@@ -33,67 +33,26 @@ use std::sync::Arc;
 use std::{fmt, slice};
 
 use smallvec::SmallVec;
-use steadfast_codec::types::LogTime;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::deferred::DeferredWrites;
+use super::members::{FANOUT, insert_or_split, shrink_capacity};
+use super::order::TreeOrder;
 use super::stored::StoredKeyValue;
 use super::usage::StoredTotals;
 use crate::entry::eviction::EvictableKeyClass;
 
-/// Most items of a leaf, or children of a branch. Wider nodes take less memory and more time to copy.
-pub(crate) const FANOUT: usize = 64;
-const CAPACITY_STEP: usize = 8;
 /// About as many cache misses as a core can have outstanding.
 const PREFETCH_WIDTH: usize = 16;
 /// The branches of a smaller tree stay in the processor's cache.
 const COLD_BRANCHES_LEN_MIN: usize = 200_000;
 
-/// An ordering of stored items by a sort key that is compared as bytes.
-pub(crate) trait TreeOrder {
-    fn sort_key(stored: &StoredKeyValue) -> Cow<'_, [u8]>;
-    fn compare(stored: &StoredKeyValue, place: &[u8]) -> Ordering;
-}
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct KeyOrder;
-
-/// Orders keys by deadline, then by key. Only for keys that have a deadline.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DeadlineOrder;
-
-impl TreeOrder for KeyOrder {
-    fn sort_key(stored: &StoredKeyValue) -> Cow<'_, [u8]> {
-        stored.sort_key().into()
-    }
-
-    #[inline]
-    fn compare(stored: &StoredKeyValue, place: &[u8]) -> Ordering {
-        stored.sort_key().cmp(place)
-    }
-}
-
-impl DeadlineOrder {
-    fn deadline_bytes(stored: &StoredKeyValue) -> [u8; 8] {
-        let LogTime(deadline) = stored.deadline().expect("without one it has no place here");
-        deadline.to_be_bytes()
-    }
-}
-
-impl TreeOrder for DeadlineOrder {
-    fn sort_key(stored: &StoredKeyValue) -> Cow<'_, [u8]> {
-        [&Self::deadline_bytes(stored), stored.sort_key()].concat().into()
-    }
-
-    fn compare(stored: &StoredKeyValue, place: &[u8]) -> Ordering {
-        let (deadline, key) = place.split_at(8);
-        Self::deadline_bytes(stored)[..].cmp(deadline).then_with(|| stored.sort_key().cmp(key))
-    }
-}
-
 /// Stored items in the order `O`. Sort keys are unique.
 #[derive(Clone)]
 pub(crate) struct KeyTree<O> {
-    pub(crate) root: Arc<KeyTreeNode>,
+    /// It lacks the deferred writes.
+    root: Arc<KeyTreeNode>,
+    deferred: Option<Box<DeferredWrites<Arc<KeyTreeNode>>>>,
     len: usize,
     order: PhantomData<O>,
 }
@@ -134,7 +93,53 @@ fn sort_key_prefix(place: &[u8]) -> SortKeyPrefix {
 
 impl<O: TreeOrder> KeyTree<O> {
     pub(super) fn from_root(root: Arc<KeyTreeNode>) -> Self {
-        Self { len: root.usage().keys, root, order: PhantomData }
+        Self { len: root.usage().keys, root, deferred: None, order: PhantomData }
+    }
+
+    /// Has a short-lived clone [defer](super::deferred) its writes. That changes no result.
+    pub(crate) fn defer_writes(&mut self) {
+        self.deferred.get_or_insert_default();
+    }
+
+    /// Returns the root, with all deferred writes.
+    pub(crate) fn root(&self) -> &Arc<KeyTreeNode> {
+        let Some(deferred) = &self.deferred else { return &self.root };
+        deferred.applied(|writes| {
+            let mut tree = Self::from_root(Arc::clone(&self.root));
+            for (place, item) in writes {
+                match item {
+                    Some(item) => tree.insert(item.clone()),
+                    None => tree.remove(place),
+                };
+            }
+            tree.root
+        })
+    }
+
+    /// Does the same, and defers no further writes.
+    pub(super) fn root_mut(&mut self) -> &mut Arc<KeyTreeNode> {
+        if self.deferred.is_some() {
+            self.root = Arc::clone(self.root());
+            self.deferred = None;
+        }
+        &mut self.root
+    }
+
+    /// Whether the next write is deferred. If not, none is left deferred.
+    fn defers_next_write(&mut self) -> bool {
+        if self.deferred.as_ref().is_some_and(|it| it.is_closed()) {
+            self.root_mut();
+        }
+        self.deferred.is_some()
+    }
+
+    /// Defers a write, and returns the item that it replaces.
+    fn defer(&mut self, place: &[u8], item: Option<StoredKeyValue>) -> Option<StoredKeyValue> {
+        let is_insertion = item.is_some();
+        let earlier = self.deferred.as_mut().expect("the caller has asked").insert(place, item);
+        let replaced = earlier.unwrap_or_else(|| self.get_from_nodes(place).cloned());
+        self.len = self.len + usize::from(is_insertion) - usize::from(replaced.is_some());
+        replaced
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -142,6 +147,11 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     pub(crate) fn get(&self, place: &[u8]) -> Option<&StoredKeyValue> {
+        let deferred = self.deferred.as_ref().and_then(|it| it.get(place));
+        deferred.map_or_else(|| self.get_from_nodes(place), Option::as_ref)
+    }
+
+    fn get_from_nodes(&self, place: &[u8]) -> Option<&StoredKeyValue> {
         let mut node = &self.root;
         loop {
             match &**node {
@@ -190,6 +200,10 @@ impl<O: TreeOrder> KeyTree<O> {
 
     /// Returns an item, to be changed in all but its sort key. If its size changes, call [`KeyTree::update_usage`].
     pub(crate) fn get_mut(&mut self, place: &[u8]) -> Option<&mut StoredKeyValue> {
+        if self.defers_next_write() {
+            let item = self.get(place)?.clone();
+            return self.deferred.as_mut()?.get_or_insert(place, item);
+        }
         let mut node = &mut self.root;
         loop {
             match Arc::make_mut(node) {
@@ -204,7 +218,8 @@ impl<O: TreeOrder> KeyTree<O> {
 
     /// Corrects the totals in the branches above the sort key `place`, after the item there was changed.
     pub(crate) fn update_usage(&mut self, place: &[u8], before: StoredTotals, after: StoredTotals) {
-        if before == after {
+        // A deferred item is counted when it enters the nodes.
+        if before == after || self.deferred.is_some() {
             return;
         }
         let mut node = &mut self.root;
@@ -217,7 +232,7 @@ impl<O: TreeOrder> KeyTree<O> {
 
     /// Returns the totals of the keys that sort before `place`.
     pub(crate) fn totals_of_keys_before(&self, place: &[u8]) -> StoredTotals {
-        let (mut usage, mut node) = (StoredTotals::default(), &self.root);
+        let (mut usage, mut node) = (StoredTotals::default(), self.root());
         loop {
             match &**node {
                 KeyTreeNode::Branch(children) => {
@@ -234,7 +249,7 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     pub(crate) fn first(&self) -> Option<&StoredKeyValue> {
-        let mut node = &self.root;
+        let mut node = self.root();
         loop {
             match &**node {
                 KeyTreeNode::Branch(children) => node = &children.first()?.node,
@@ -250,7 +265,7 @@ impl<O: TreeOrder> KeyTree<O> {
             number /= len as u64;
             usize::try_from(at).expect("a node is small")
         };
-        let mut node = &self.root;
+        let mut node = self.root();
         loop {
             match &**node {
                 KeyTreeNode::Branch(children) => node = &children[draw(children.len())].node,
@@ -262,13 +277,13 @@ impl<O: TreeOrder> KeyTree<O> {
 
     pub(crate) fn iter(&self) -> KeyTreeIter<'_> {
         let mut iter = KeyTreeIter::of(&[]);
-        iter.descend(&self.root);
+        iter.descend(self.root());
         iter
     }
 
     /// Returns the items from the sort key `place` on, ascending.
     pub(crate) fn iter_from(&self, place: &[u8]) -> KeyTreeIter<'_> {
-        let (mut path, mut node) = (Vec::new(), &self.root);
+        let (mut path, mut node) = (Vec::new(), self.root());
         loop {
             match &**node {
                 KeyTreeNode::Branch(children) => {
@@ -292,7 +307,7 @@ impl<O: TreeOrder> KeyTree<O> {
     /// Iterates over all items, starting at the one with index `skipped` among those in `scope`, if there is one.
     pub(crate) fn iter_from_nth(&self, scope: Option<EvictableKeyClass>, mut skipped: usize) -> KeyTreeIter<'_> {
         let keys_of = |child: &KeyTreeChild| scope.map_or(child.usage, |scope| child.usage.in_scope(scope)).keys;
-        let (mut path, mut node) = (Vec::new(), &self.root);
+        let (mut path, mut node) = (Vec::new(), self.root());
         loop {
             match &**node {
                 KeyTreeNode::Branch(children) => {
@@ -318,8 +333,12 @@ impl<O: TreeOrder> KeyTree<O> {
     /// Inserts `stored`, and returns the item that it replaces.
     pub(crate) fn insert(&mut self, stored: StoredKeyValue) -> Option<StoredKeyValue> {
         // The place borrows from a clone, which is cheaper than a copy of the key.
-        let (root, clone) = (Arc::make_mut(&mut self.root), stored.clone());
-        let (replaced, upper) = root.insert::<O>(&O::sort_key(&clone), stored);
+        let clone = stored.clone();
+        let place = O::sort_key(&clone);
+        if self.defers_next_write() {
+            return self.defer(&place, Some(stored));
+        }
+        let (replaced, upper) = Arc::make_mut(&mut self.root).insert::<O>(&place, stored);
         if let Some(upper) = upper {
             let lower = KeyTreeChild::from_shared([].into(), Arc::clone(&self.root));
             self.root = Arc::new(KeyTreeNode::Branch(vec![lower, upper]));
@@ -339,6 +358,9 @@ impl<O: TreeOrder> KeyTree<O> {
     ///
     /// If nothing is at `place`.
     pub(crate) fn remove_present(&mut self, place: &[u8]) -> StoredKeyValue {
+        if self.defers_next_write() {
+            return self.defer(place, None).expect("the caller has seen it");
+        }
         let removed = Arc::make_mut(&mut self.root).remove::<O>(place);
         self.len -= 1;
         self.collapse_root();
@@ -347,13 +369,13 @@ impl<O: TreeOrder> KeyTree<O> {
 
     /// Removes all items from `from` up to, but without, `to`. Only the nodes at the two ends are visited.
     pub(crate) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>) {
-        Arc::make_mut(&mut self.root).remove_range::<O>(from, to);
+        Arc::make_mut(self.root_mut()).remove_range::<O>(from, to);
         self.len = self.root.usage().keys;
         self.collapse_root();
     }
 
     pub(crate) fn retain(&mut self, stays: &impl Fn(&StoredKeyValue) -> bool) {
-        Arc::make_mut(&mut self.root).retain(stays);
+        Arc::make_mut(self.root_mut()).retain(stays);
         self.len = self.root.usage().keys;
         self.collapse_root();
     }
@@ -651,36 +673,6 @@ pub(super) fn recompute_separator_prefixes(children: &mut [KeyTreeChild]) {
     }
 }
 
-/// Inserts a member. A full node is split, and its upper part is returned. Where members come in
-/// order, as from a snapshot, the lower part stays full.
-fn insert_or_split<T>(members: &mut Vec<T>, at: usize, member: T) -> Option<Vec<T>> {
-    if members.len() < FANOUT {
-        reserve_one(members);
-        members.insert(at, member);
-        return None;
-    }
-    let middle = if at == FANOUT { FANOUT } else { FANOUT / 2 };
-    let mut upper = members.split_off(middle);
-    members.shrink_to_fit();
-    let (part, at) = if at < middle { (members, at) } else { (&mut upper, at - middle) };
-    reserve_one(part);
-    part.insert(at, member);
-    Some(upper)
-}
-
-/// Reserves space for a member, without doubling the capacity.
-fn reserve_one<T>(members: &mut Vec<T>) {
-    if members.len() == members.capacity() {
-        members.reserve_exact(CAPACITY_STEP.min(FANOUT - members.len()));
-    }
-}
-
-fn shrink_capacity<T>(members: &mut Vec<T>) {
-    if members.len() + 2 * CAPACITY_STEP <= members.capacity() {
-        members.shrink_to(members.len() + CAPACITY_STEP);
-    }
-}
-
 fn remove_from_children(
     children: &mut Vec<KeyTreeChild>,
     some: RangeInclusive<usize>,
@@ -758,7 +750,7 @@ impl<'a> Iterator for KeyTreeIter<'a> {
 impl<O> Default for KeyTree<O> {
     fn default() -> Self {
         let root = Arc::new(KeyTreeNode::Leaf(KeyTreeLeaf::new(&[], Vec::new())));
-        Self { root, len: 0, order: PhantomData }
+        Self { root, deferred: None, len: 0, order: PhantomData }
     }
 }
 

@@ -61,6 +61,7 @@ use crate::entry::eviction::EvictionPolicy;
 use crate::entry::session::SessionId;
 use crate::keyspace::access_stats::EvictionAccessStats;
 use crate::keyspace::namespaces::NamespaceEvictionState;
+use crate::keyspace::order::KeyOrder;
 use crate::keyspace::removals::RemovedKeyTable;
 use crate::keyspace::sketch::{FrequencySketch, SketchPage};
 use crate::keyspace::sorted::SortedItems;
@@ -406,7 +407,7 @@ pub struct SnapshotStateLoader {
     version: u8,
     /// The state without its keys.
     state: ShardStateMachine,
-    keys: SortedItems<tree::KeyOrder>,
+    keys: SortedItems<KeyOrder>,
     /// The collection whose items are still being read.
     partial: Option<PartialCollection>,
     /// How many keys are still to come. `None` before the header.
@@ -632,11 +633,7 @@ impl SnapshotStateLoader {
 }
 
 /// Adds the next key of a snapshot whose shard has the revision `applied`.
-fn add_key(
-    keys: &mut SortedItems<tree::KeyOrder>,
-    stored: StoredKeyValue,
-    applied: Revision,
-) -> Result<(), StateLoadError> {
+fn add_key(keys: &mut SortedItems<KeyOrder>, stored: StoredKeyValue, applied: Revision) -> Result<(), StateLoadError> {
     if applied < stored.revision() {
         return Err(StateLoadError::FutureRevision { found: stored.revision(), applied });
     }

@@ -96,6 +96,7 @@ impl ShardStateMachine {
         let mut changes = AppliedKeyChanges::default();
         self.keyspace.advance_time_and_expire_keys(stamp, expired_max, &mut changes);
         self.uploads.remove_expired(self.now());
+        self.keyspace.defer_writes();
         let (mut pieces, mut lookups) = (Vec::new(), KeyLookups::default());
         let mut scripts = commands.iter().filter(|command| command.has_scripts()).count();
         let (mut done, mut script_replies) = (Vec::with_capacity(commands.len()), Vec::new());

@@ -58,7 +58,7 @@ fn changes_in_place_keep_the_totals_and_are_hidden_from_views() {
         }
         if step % 10 == 0 {
             let copy = rebuilt(&keyspace);
-            assert!(keyspace == copy && keyspace.stored.root.usage() == copy.stored.root.usage(), "step {step}");
+            assert!(keyspace == copy && keyspace.stored.root().usage() == copy.stored.root().usage(), "step {step}");
             assert!(view.as_ref().is_none_or(|(view, before)| view == before), "step {step}");
         }
     }

@@ -7,8 +7,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Key, LogTime, Revision, Value};
 
+use crate::keyspace::members::FANOUT;
+use crate::keyspace::order::{DeadlineOrder, KeyOrder, TreeOrder};
 use crate::keyspace::stored::StoredKeyValue;
-use crate::keyspace::tree::{DeadlineOrder, FANOUT, KeyOrder, KeyTree, KeyTreeChild, KeyTreeNode, TreeOrder};
+use crate::keyspace::tree::{KeyTree, KeyTreeChild, KeyTreeNode};
 
 fn numbered_key(number: u64, revision: u64) -> StoredKeyValue {
     let deadline = Some(LogTime(number % 7));
@@ -62,7 +64,7 @@ fn check_subtree<O: TreeOrder>(
 }
 
 fn check_tree<O: TreeOrder>(tree: &KeyTree<O>, expected: &BTreeMap<Vec<u8>, StoredKeyValue>) {
-    let (count, _) = check_subtree::<O>(&tree.root, Bound::Unbounded, Bound::Unbounded, true);
+    let (count, _) = check_subtree::<O>(tree.root(), Bound::Unbounded, Bound::Unbounded, true);
     assert_eq!((count, tree.len()), (expected.len(), expected.len()));
     assert!(tree.iter().eq(expected.values()));
     assert_eq!(tree.first(), expected.values().next());
@@ -178,7 +180,7 @@ fn keyspace_tree_merges_leaves_after_removals() {
         }
     }
     let nodes = |node: &KeyTreeNode| count_leaves(node);
-    assert!(nodes(&tree.root) <= 8 * tree.len() / FANOUT + 1, "{} leaves", nodes(&tree.root));
+    assert!(nodes(tree.root()) <= 8 * tree.len() / FANOUT + 1, "{} leaves", nodes(tree.root()));
 }
 
 fn count_leaves(node: &KeyTreeNode) -> usize {
@@ -227,4 +229,47 @@ fn prefetch_in_a_large_tree_finds_the_keys_and_survives_any_others() {
     let places = [&b""[..], b"a", b"a long, common prefix", b"\xff\xff"];
     tree.prefetch(places.into_iter().map(Into::into), |it| missing += usize::from(it.is_none()));
     assert_eq!(missing, places.len());
+}
+
+/// Each run ends its deferral in another way: by a look at the order, by a removal of many keys, or by its length.
+fn run_deferred_writes<O: TreeOrder + Clone>(seed: u64) {
+    let mut random = StdRng::seed_from_u64(seed);
+    let (mut original, mut before) = (KeyTree::<O>::default(), BTreeMap::new());
+    for item in (0..3_000).step_by(2).map(|number| numbered_key(number + number % 3, 0)) {
+        before.insert(O::sort_key(&item).into_owned(), item.clone());
+        original.insert(item);
+    }
+    for (steps, numbers) in [(0, 1), (50, 20), (500, 3_000), (5_000, 3_000)] {
+        let (mut tree, mut expected) = (original.clone(), before.clone());
+        tree.defer_writes();
+        for step in 1..=2 * steps {
+            let new = numbered_key(random.random_range(0..numbers), step);
+            let place = O::sort_key(&new).into_owned();
+            match random.random_range(0..3) {
+                0 => assert_eq!(tree.remove(&place), expected.remove(&place)),
+                1 => assert_eq!(tree.insert(new.clone()), expected.insert(place.clone(), new)),
+                _ => {
+                    let replace = |item: &mut StoredKeyValue| std::mem::replace(item, new.clone());
+                    assert_eq!(tree.get_mut(&place).map(replace), expected.get_mut(&place).map(replace));
+                }
+            }
+            assert_eq!((tree.get(&place), tree.len()), (expected.get(&place), expected.len()));
+            if step == steps && seed.is_multiple_of(2) {
+                check_tree(&tree, &expected);
+            } else if step == steps {
+                tree.retain(&|item| item.revision().0 % 5 != 1);
+                expected.retain(|_, item| item.revision().0 % 5 != 1);
+            }
+        }
+        check_tree(&tree, &expected);
+        check_tree(&original, &before);
+    }
+}
+
+#[test]
+fn deferred_writes_change_no_result() {
+    for seed in 0..2 {
+        run_deferred_writes::<KeyOrder>(seed);
+        run_deferred_writes::<DeadlineOrder>(seed);
+    }
 }
