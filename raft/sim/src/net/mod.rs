@@ -131,7 +131,7 @@ impl SimNetwork {
     }
 
     /// Limits the bandwidth of the link from one host to another, in that direction, across all its connections.
-    /// `None`: unlimited.
+    /// `None`: unlimited, also for the bytes that are queued behind the limit.
     pub fn set_link_bandwidth(&self, from: &str, to: &str, bytes_per_second: Option<u32>) {
         let link = (from.into(), to.into());
         let mut state = self.0.state.lock();
@@ -140,7 +140,12 @@ impl SimNetwork {
                 let free_at = Instant::now();
                 state.bandwidth_limits.insert(link, SimLinkBandwidth { bytes_per_second, free_at });
             }
-            None => drop(state.bandwidth_limits.remove(&link)),
+            None if state.bandwidth_limits.remove(&link).is_some() => {
+                let latest = Instant::now() + state.latency_max + state.delays.get(&link).copied().unwrap_or_default();
+                let pipes = state.connections.iter().flatten().filter(|pipe| pipe.from == from && pipe.to == to);
+                pipes.for_each(|pipe| pipe.deliver_by(latest));
+            }
+            None => {}
         }
     }
 

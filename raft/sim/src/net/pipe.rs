@@ -65,6 +65,13 @@ impl SimPipe {
         self.state.lock().wake();
     }
 
+    /// Has the segments in flight arrive by `latest`.
+    pub(super) fn deliver_by(&self, latest: Instant) {
+        let mut state = self.state.lock();
+        state.segments.iter_mut().for_each(|segment| segment.arrives = segment.arrives.min(latest));
+        state.wake();
+    }
+
     /// Whether nothing will happen in the pipe any more.
     pub(super) fn is_closed(&self) -> bool {
         let state = self.state.lock();
