@@ -21,9 +21,20 @@ pub(crate) fn render_html_report(
     run: &serde_json::Value,
 ) -> String {
     let faults = collect_fault_intervals(history);
-    let word = results.verdict.as_str();
+    let failures: Vec<_> = ["ended", "panics", "failures"]
+        .iter()
+        .filter_map(|name| run["outcome"][name].as_array())
+        .flatten()
+        .filter_map(serde_json::Value::as_str)
+        .map(|line| format!("<p>{}</p>", escape_html(line)))
+        .collect();
+    let has_failed = results.verdict == CheckerVerdict::Valid && !failures.is_empty();
+    let word = if has_failed { "failed" } else { results.verdict.as_str() };
     let (summary, about) = (render_summary(history, &faults), render_run_info(run));
     let mut page = format!("<header class=\"{word}\"><h1>{word}</h1><p>{summary}</p>{about}</header>");
+    if !failures.is_empty() {
+        page += &render_section("Failures", "besides what the history shows", &failures.concat());
+    }
     page += &render_checker_results(results);
     for finding in &results.findings {
         if let CheckerVerdict::Invalid(found) = &finding.verdict {
@@ -34,6 +45,9 @@ pub(crate) fn render_html_report(
     page += &render_section("Operations a second", &ends, &plot_throughput(history, &faults));
     let curves = [("p50", "median"), ("p99", "99 of 100"), ("slowest", "longest, of acknowledged operations")];
     page += &render_section("Latency", &render_legend(curves), &plot_latencies(history, &faults));
+    if let Some((legend, svg)) = plot_memory(history, &faults, &run["memory"]) {
+        page += &render_section("Memory", &legend, &svg);
+    }
     if let Some(svg) = plot_leaders(history, &faults) {
         page += &render_section("Leaders", "who led each shard, as answers say", &svg);
     }
@@ -203,6 +217,38 @@ fn plot_latencies(history: &OperationHistory, faults: &[FaultInterval]) -> Strin
         plot.draw_line(class, (0..CURVE_POINTS).map(|i| Some((ns_to_seconds(i * width_ns), us(took.get(&i)?)))));
     }
     plot.to_svg()
+}
+
+/// A node's resident memory at one time, as a run may list them under `memory`.
+#[derive(serde::Deserialize)]
+struct MemorySample {
+    #[serde(rename = "time")]
+    time_ns: u64,
+    node: u32,
+    bytes: u64,
+}
+
+/// Each node's resident memory. Returns the legend and the plot.
+fn plot_memory(
+    history: &OperationHistory,
+    faults: &[FaultInterval],
+    samples: &serde_json::Value,
+) -> Option<(String, String)> {
+    let samples: Vec<MemorySample> = serde::Deserialize::deserialize(samples).ok()?;
+    let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+    let axis = PlotAxis::linear(mib(samples.iter().map(|it| it.bytes).max()?), |at| format!("{at:.0} MiB"));
+    let mut plot = empty_plot_with_fault_labels(history, faults, axis);
+    let mut curves: BTreeMap<u32, Vec<_>> = BTreeMap::new();
+    for sample in samples.iter().filter(|it| it.time_ns <= history.last_ns) {
+        curves.entry(sample.node).or_default().push(Some((ns_to_seconds(sample.time_ns), mib(sample.bytes))));
+    }
+    let mut keys = Vec::new();
+    for (node, curve) in curves {
+        let class = format!("n{}", node % 8);
+        plot.draw_line(&class, curve);
+        keys.push((class, format!("n{node}")));
+    }
+    Some((render_legend(keys.iter().map(|(class, name)| (class.as_str(), name.as_str()))), plot.to_svg()))
 }
 
 /// Each shard's leader, from the terms in responses.
@@ -466,6 +512,24 @@ mod tests {
             assert!(page.contains(shown), "{shown}: {page}");
         }
         assert!(!page.contains("<k>"), "names are text");
+    }
+
+    #[test]
+    fn report_shows_memory_and_the_failures_that_a_valid_history_hides() {
+        let history = history_from_lines(&[
+            r#""process":1,"type":"invoke","f":"increment","key":"k""#,
+            r#""process":1,"type":"ok","f":"increment","key":"k","value":1"#,
+        ]);
+        let results = CheckerResults { verdict: CheckerVerdict::Valid, findings: Vec::new() };
+        let run = serde_json::json!({
+            "memory": [{ "time": 0, "node": 9, "bytes": 500 << 20 }],
+            "outcome": { "ended": ["n2 ended"], "failures": ["<web> waited"] },
+        });
+        let page = render_html_report(&history, &results, &run);
+        for shown in ["<h1>failed</h1>", "n2 ended", "&lt;web&gt; waited", "500 MiB", "n9"] {
+            assert!(page.contains(shown), "{shown}: {page}");
+        }
+        assert!(render_html_report(&history, &results, &serde_json::Value::Null).contains("<h1>valid</h1>"));
     }
 
     #[test]

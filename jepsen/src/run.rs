@@ -134,6 +134,9 @@ pub(crate) struct TestRunOutcome {
     pub(crate) refused: Vec<String>,
     /// Nodes that panicked: lines of their logs.
     pub(crate) panics: Vec<String>,
+    /// What has failed by the judgement of another driver, such as `tests/production`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) failures: Vec<String>,
 }
 
 impl TestRunOutcome {

@@ -91,7 +91,7 @@ pub(crate) fn check_run_and_write_reports(
 }
 
 pub(crate) fn print_unexpected_events(outcome: &run::TestRunOutcome) {
-    for line in outcome.ended.iter().chain(&outcome.panics) {
+    for line in outcome.ended.iter().chain(&outcome.panics).chain(&outcome.failures) {
         print_stderr(&format!("unexpected: {line}"));
     }
     if let Some(why) = &outcome.restless {
@@ -104,7 +104,7 @@ pub(crate) fn print_unexpected_events(outcome: &run::TestRunOutcome) {
 
 /// A run's exit code. The verdict on the history takes precedence.
 pub(crate) fn verdict_exit_code(verdict: &CheckerVerdict, outcome: &run::TestRunOutcome) -> Exit {
-    let broken = !outcome.ended.is_empty() || !outcome.panics.is_empty();
+    let broken = !outcome.ended.is_empty() || !outcome.panics.is_empty() || !outcome.failures.is_empty();
     match verdict {
         CheckerVerdict::Valid if !outcome.all_nodes_recovered() => Exit::Unhealthy,
         CheckerVerdict::Valid if broken => Exit::Unexpected,
