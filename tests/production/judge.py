@@ -64,10 +64,6 @@ def judge_jobs(diary: Diary, records: Records) -> None:
         f"of {accepted} accepted jobs, {missing} never ran and {repeated} ran again, {doubled} of them after their end was acknowledged")
 
 
-def write_lines(file: Path, lines: Records) -> None:
-    file.write_text("".join(json.dumps(it) + "\n" for it in lines))
-
-
 def judge(diary: Diary, records: Records, folder: Path, harness: Path, options: dict[str, object]) -> bool:
     """Writes the files of a run of the harness, which makes the report. Returns whether the year has passed."""
     for wrong in select(records, "wrong")[:3]:
@@ -79,8 +75,9 @@ def judge(diary: Diary, records: Records, folder: Path, harness: Path, options: 
         fault = {"name": name, "step": step, "nodes": hosts, "bit": True}
         history += [{"time": time, "process": "nemesis", "type": "info", "f": it, "fault": fault} for time, it in [(start, "fault"), (end, "heal")]]
     history.sort(key=lambda it: it["time"])
-    write_lines(folder / "history.jsonl", [it | {"index": index, "time": it["time"] - diary.began} for index, it in enumerate(history)])
-    write_lines(folder / "memory.jsonl", [it | {"time": it["time"] - diary.began} for it in diary.memory])
+    lines = (json.dumps(it | {"index": index, "time": it["time"] - diary.began}) + "\n" for index, it in enumerate(history))
+    (folder / "history.jsonl").write_text("".join(lines))
+    memory = [it | {"time": it["time"] - diary.began} for it in diary.memory]
     (folder / "judge.json").write_text(json.dumps({"versions": False}))
-    (folder / "run.json").write_text(json.dumps({"options": options, "outcome": {"failures": diary.failures}}))
+    (folder / "run.json").write_text(json.dumps({"options": options, "outcome": {"failures": diary.failures}, "memory": memory}))
     return subprocess.run([harness, "jepsen", "check", folder]).returncode == 0 and not diary.failures

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
 
-from network import Network, address, system
+from hosts import Network, address, system
 
 MEMORY_BYTES = 1 << 30
 # As "Sizing" in the manual says for that memory.

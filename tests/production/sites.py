@@ -13,7 +13,7 @@ from typing import Any
 
 from launcher import HOST
 from machines import PORTS, Machine
-from network import Network, address
+from hosts import Network, address
 from testbed import Tool
 
 # Far more than any step takes, so that only one that hangs runs into it.

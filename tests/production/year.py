@@ -14,7 +14,7 @@ from pathlib import Path
 from launcher import HOST
 from machines import Machine
 from monitor import Prometheus
-from network import HOSTS, SECOND_SITE, Network
+from hosts import HOSTS, SECOND_SITE, Network
 from shop import Shop
 from sites import Site, await_true
 from testbed import Tool
