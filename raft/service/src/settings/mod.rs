@@ -254,7 +254,7 @@ pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
         push_restore_cordon_to_led_shards(&inner).await;
         inner.replicas.request_evictions();
         let expired = inner.replicas.marks.take_expired(MemoryHeadroom(inner.ctx.io.memory));
-        if !expired.is_empty() {
+        if !(expired.0.is_empty() && expired.1.is_empty()) {
             inner.ctx.io.disk.io_thread_mode().drop_in_background(expired);
         }
         tokio::select! {

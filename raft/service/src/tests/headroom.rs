@@ -88,6 +88,41 @@ fn backup_ends_if_the_process_has_grown_to_its_limit_since_it_began() {
 }
 
 #[test]
+fn backup_begins_while_writes_pause_for_memory() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let _view = replica(&hosts[leader]).read_applied_state().state.clone();
+        RESIDENT_BYTES.set(40 * LIMIT_BYTES);
+        hosts[leader].put(0).await.expect("the pause comes after it");
+        let began = Instant::now();
+        let backup = hosts[leader].node.admin().begin_backup(BackupKind::Plain, began + PATIENCE).await;
+        assert!(backup.is_ok() && began.elapsed() < Duration::from_millis(200), "{:?}", began.elapsed());
+        hosts[leader].put(1).await.expect("it is slowed, not refused");
+        assert!(Duration::from_millis(400) < began.elapsed(), "the pause goes on: {:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn stream_keeps_its_mark_through_a_long_copy_unless_memory_is_nearly_used_up() {
+    for (resident_bytes, is_kept) in [(12 << 20, true), (NEARLY_FULL_BYTES, false)] {
+        with_hosts(0, move |_, fabric| async move {
+            let hosts = start_limited_hosts(&fabric).await;
+            let (leader, _) = bootstrap_one_shard(&hosts).await;
+            sleep(Duration::from_secs(3)).await;
+            RESIDENT_BYTES.set(resident_bytes);
+            let kind = BackupKind::Marked { previous: None, is_whole: true };
+            drop(hosts[leader].node.admin().begin_backup(kind, Instant::now() + PATIENCE).await.expect("all are up"));
+            sleep(Duration::from_secs(60)).await;
+            let shard = replica(&hosts[leader]);
+            assert!(!shard.read_applied_state().state.has_clones());
+            assert_eq!(shard.read_applied_state().state.has_views(), is_kept);
+        });
+    }
+}
+
+#[test]
 fn write_waits_at_a_full_log_and_is_refused_only_near_its_deadline() {
     with_hosts(3, |hosts, _| async move {
         let (leader, follower) = bootstrap_one_shard(&hosts).await;

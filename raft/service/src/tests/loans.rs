@@ -3,12 +3,14 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use steadfast_codec::types::NodeId;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_sys::memory::ProcessMemory;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy, put};
-use super::{SimHost, SimHostOptions, SimNetwork, start_fresh_host, with_hosts};
+use super::{PATIENCE, SimHost, SimHostOptions, SimNetwork, start_fresh_host, with_hosts};
+use crate::admin::follow::FollowRequest;
 
 const MIB: u64 = 1 << 20;
 const OWN_BYTES: u64 = 4 * MIB;
@@ -68,6 +70,40 @@ fn a_cache_borrows_gives_back_without_refusing_a_write_and_borrows_again() {
         assert_eq!(fill(&hosts[2], "third").await, 0);
         assert!((57..=60).contains(&tenths_of_mib(&hosts[0])), "{}", tenths_of_mib(&hosts[0]));
         assert_replicas_equal(&hosts).await;
+    });
+}
+
+#[test]
+fn a_cache_at_its_limit_does_not_shrink_beside_a_clone() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        let replicas = || hosts.iter().flat_map(|host| host.node.inner.replicas.serving());
+        let clones: Vec<_> = replicas().map(|it| it.read_applied_state().state.clone()).collect();
+        RESIDENT_BYTES.set(15 * MIB);
+        for host in &hosts {
+            for shard in host.node.inner.replicas.serving().iter().filter(|it| it.is_leader()) {
+                host.node.inner.replicas.handle_memory_budget(NodeId(9), shard.group(), -MIB.cast_signed());
+            }
+        }
+        sleep(Duration::from_secs(10)).await;
+        assert!(57 <= tenths_of_mib(&hosts[0]), "{}", tenths_of_mib(&hosts[0]));
+        drop(clones);
+        sleep(Duration::from_secs(10)).await;
+        assert!(tenths_of_mib(&hosts[0]) <= 40, "{}", tenths_of_mib(&hosts[0]));
+    });
+}
+
+#[test]
+fn a_standby_may_hold_what_its_source_has_borrowed_while_its_process_has_room() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        let become_standby = FollowRequest::HandOver("marker".into());
+        hosts[0].node.admin().follow(become_standby, Instant::now() + PATIENCE).await.expect("all are up");
+        for (resident_bytes, bytes_max) in [(14 * MIB, OWN_BYTES + LENDABLE_BYTES), (LIMIT_BYTES, OWN_BYTES)] {
+            RESIDENT_BYTES.set(resident_bytes);
+            sleep(Duration::from_secs(10)).await;
+            assert_eq!(hosts[0].node.inner.replicas.capacity.bytes_max(), Some(bytes_max));
+        }
     });
 }
 

@@ -31,6 +31,7 @@ impl LocalReplicas {
     pub fn set_eviction_rules(&self, map: &ClusterMap) {
         self.capacity.set_cluster_release(map.release());
         self.capacity.set_policy(map.eviction_policy());
+        self.capacity.set_following(map.restore_cordon().is_following());
     }
 
     /// Counts what a request across shards has looked up in copies of a shard's keys.
@@ -90,6 +91,10 @@ impl LocalReplicas {
         let with_budget = |shard: Shard| {
             // A budget from the time of a restore would outlive it, and evict the keys that have come since.
             let budget = budgets.next().filter(|_| !shard.read_applied_state().state.restore_cordon().is_up());
+            // Beside a clone, each eviction takes more memory than it frees.
+            let cannot_shrink = shard.has_clones() && self.capacity.headroom().is_nearly_used_up();
+            let growth_min = if cannot_shrink { 0 } else { i64::MIN };
+            let budget = budget.map(|it| ReplicaGrowthBudget { growth: it.growth.max(growth_min), ..it });
             shard.set_has_recently_used_keys(budget.is_some_and(|it| it.is_warm));
             (shard, budget)
         };

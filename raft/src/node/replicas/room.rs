@@ -46,6 +46,9 @@ impl LocalReplicas {
                 sleep(interval).await;
                 let wanted_bytes = headroom.take_wanted_bytes();
                 let excess_bytes = headroom.excess_bytes(wanted_bytes);
+                if self.must_keep_loan(headroom) {
+                    self.capacity.raise_limit_by(limit_bytes);
+                }
                 if excess_bytes < -2 * step_bytes.cast_signed() {
                     let part = u128::from(limit_bytes) * interval.as_millis() / REGROWTH_TIME.as_millis();
                     self.capacity.raise_limit_by(u64::try_from(part).unwrap_or(limit_bytes));
@@ -76,6 +79,7 @@ impl LocalReplicas {
         let has_clones = || self.serving().iter().any(Shard::has_clones);
         if is_limited
             && self.capacity.evicts()
+            && !self.must_keep_loan(headroom)
             && timeout(CLONE_WAIT_MAX, headroom::wait_while(has_clones)).await.is_ok()
             && let Some(bytes) = excess_bytes()
         {
@@ -93,6 +97,11 @@ impl LocalReplicas {
         self.capacity.set_making_room(false);
         drop(turn);
         began.elapsed()
+    }
+
+    /// A lower limit would free nothing in a standby, and only end its stream.
+    fn must_keep_loan(&self, headroom: MemoryHeadroom) -> bool {
+        self.capacity.is_following() && !headroom.is_used_up()
     }
 
     async fn defragment(&self, bytes_min: u64) {

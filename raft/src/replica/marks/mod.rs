@@ -33,7 +33,7 @@ mod written;
 const MARKS_PER_SHARD_MAX: usize = 8;
 /// How long a reader may be away.
 const AGE_MAX: Duration = Duration::from_secs(600);
-/// How long a reader may be away while kept states slow writes down.
+/// How long a mark may keep a state that slows writes down, or anything while memory is nearly used up.
 const AGE_MAX_IF_SHORT: Duration = Duration::from_secs(20);
 /// The written keys since a mark may retain this much more than the shard holds, which is what a state would retain.
 const EXTRA_BYTES_MAX: u64 = 8 << 20;
@@ -229,15 +229,27 @@ impl KeptMarks {
         self.0.lock().last().map(|it| it.kept_at.elapsed())
     }
 
-    /// Takes out the marks that are too old or too costly, for the caller to free.
-    pub fn take_expired(&self, headroom: MemoryHeadroom) -> Vec<KeptMark> {
+    /// Takes out the marks that are too old or too costly, and the costly content of others, for the caller to free.
+    ///
+    /// A full cache always slows writes beside a state, and its reader may take minutes for a copy of all keys. The
+    /// journal must outlast that, or every next file would have all keys again.
+    pub fn take_expired(&self, headroom: MemoryHeadroom) -> (Vec<KeptMark>, Vec<MarkContent>) {
         let mut kept = self.0.lock();
         if kept.is_empty() {
-            return Vec::new();
+            return (Vec::new(), Vec::new());
         }
-        let age_max = if headroom.slows_writes() { AGE_MAX_IF_SHORT } else { AGE_MAX };
+        let (are_states_costly, is_all_costly) = (headroom.slows_writes(), headroom.is_nearly_used_up());
         let blamed = headroom.resident_bytes_to_blame();
-        kept.extract_if(.., |it| age_max < it.kept_at.elapsed() || Some(it.resident_bytes) <= blamed).collect()
+        let is_expired = |it: &mut KeptMark| {
+            let has_state = it.shard != ShardId::META && it.later_state().is_some();
+            let is_costly = is_all_costly || are_states_costly && has_state;
+            let age_max = if is_costly { AGE_MAX_IF_SHORT } else { AGE_MAX };
+            age_max < it.kept_at.elapsed() || Some(it.resident_bytes) <= blamed
+        };
+        let expired = kept.extract_if(.., is_expired).collect();
+        // A reader that is still copying has a view of its own.
+        let old = kept.iter_mut().filter(|it| are_states_costly && AGE_MAX_IF_SHORT < it.kept_at.elapsed());
+        (expired, old.filter_map(|it| it.content.take()).collect())
     }
 }
 

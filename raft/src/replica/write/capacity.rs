@@ -163,6 +163,15 @@ impl NodeMemoryCapacity {
         *self.0.cluster_release.lock() = release;
     }
 
+    pub(crate) fn set_following(&self, is_following: bool) {
+        self.0.loan.set_following(is_following);
+    }
+
+    /// Whether the cluster follows another store, which decides what is evicted.
+    pub(crate) fn is_following(&self) -> bool {
+        self.0.loan.is_following()
+    }
+
     /// Returns the cluster's release if `state` still charges and ages its keys by the rules of an earlier one.
     pub(crate) fn release_unknown_to(&self, state: &ShardStateMachine) -> Option<ReleaseVersion> {
         let lacks = !state.keyspace().release().has(Feature::ExactCharges) && state.seal().is_none();

@@ -65,14 +65,14 @@ struct EntryClients {
 
 impl ProposeLoop {
     /// Hands one entry to openraft, and waits until another may follow. openraft refuses the entry unless this replica
-    /// still leads in the term of `leader`.
+    /// still leads in the term of `leader`. Returns how long the writes must then pause.
     pub(super) async fn propose_entry(
         &mut self,
         mut entry: TimestampedLogCommands,
         waiting: Vec<ProposalWaiter>,
         (script_replies, memory): (Vec<Option<ScriptOutcome>>, Vec<GrowthReservation>),
         leader: OpenraftLeaderId,
-    ) {
+    ) -> Option<Duration> {
         debug_assert_eq!(entry.commands.len(), waiting.len(), "replies go to clients by their position");
 
         // Tag the commands, so that their senders can learn their outcomes from any later leader. The commands are
@@ -119,7 +119,8 @@ impl ProposeLoop {
 
         // Commands that arrive during this wait will share the next entry.
         if let Some(synced) = synced {
-            return self.window.wait_for_room(synced).await;
+            self.window.wait_for_room(synced).await;
+            return None;
         }
         if overlap == Overlap::Hold {
             Box::pin(self.serve_hold_behind_finish()).await;
@@ -132,11 +133,7 @@ impl ProposeLoop {
         }
 
         // Slow the writes down while memory or log space is short, so that a snapshot can end and free it.
-        let pause = memory_pause.max(log_space.first().and_then(|room| self.log_pause(room)));
-        drop(log_space);
-        if let Some(pause) = pause {
-            tokio::time::sleep(pause).await;
-        }
+        memory_pause.max(log_space.first().and_then(|room| self.log_pause(room)))
     }
 
     /// Has an entry evict, within the `left_bytes` that its commands leave. Returns the command that tells the state of

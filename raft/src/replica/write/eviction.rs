@@ -39,7 +39,7 @@ const BUDGET_VALID_INTERVALS: u32 = 3;
 const DEEP_CUT_DIVISOR: u64 = 16;
 const DEEP_CUT_TIME: Duration = Duration::from_millis(500);
 /// An entry shrinks its shard by at most so many keys. With many more it would be applied to a copy of the state, which
-/// takes more memory than it frees.
+/// takes more memory than it frees. So does any eviction beside a clone, where a process near its limit does not shrink.
 const SHRINK_KEYS_MAX: u64 = 1_024;
 /// A replica's idle time is that which 1/N of its keys exceed.
 const COLD_KEYS_DIVISOR: usize = 8;
@@ -101,7 +101,9 @@ impl EvictionTracker {
         let in_force = self.replica.capacity.eviction_limit_if_half_full();
         let content = self.replica.read_content();
         let has_quotas = content.state.namespaces().any_has_quota_eviction();
-        let bytes_min = bytes.saturating_sub(SHRINK_KEYS_MAX * content.state.mean_key_bytes());
+        let shrink_keys =
+            if content.state.has_clones() && self.replica.headroom.is_nearly_used_up() { 0 } else { SHRINK_KEYS_MAX };
+        let bytes_min = bytes.saturating_sub(shrink_keys * content.state.mean_key_bytes());
         drop(content);
         let mut reports = self.reports.lock();
         reports.clear_budgets_if_new_term(term);

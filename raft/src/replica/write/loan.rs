@@ -2,6 +2,9 @@
 //!
 //! The reserves for the log and for clients are mostly idle. A cache can give memory back at any time, so it may use
 //! them for as long as the process stays within its aim. [`crate::node::replicas::room`] lowers and raises its limit.
+//!
+//! A standby evicts nothing, but must hold what its source has borrowed. So it borrows too, for as long as its process has
+//! any memory for writes.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -21,17 +24,33 @@ pub(super) struct CacheLoan {
     evictable_bytes: AtomicU64,
     /// Whether all nodes lend. One that does not could not take the data that the others have stored while it was away.
     is_allowed: AtomicBool,
+    is_following: AtomicBool,
 }
 
 impl CacheLoan {
     pub(super) fn new(own_bytes: u64, lendable_bytes: u64) -> Self {
         let ceiling_bytes = own_bytes.saturating_add(lendable_bytes);
         let (limit_bytes, evictable_bytes) = (ceiling_bytes.into(), u64::MAX.into());
-        Self { own_bytes, ceiling_bytes, limit_bytes, evictable_bytes, is_allowed: false.into() }
+        Self {
+            own_bytes,
+            ceiling_bytes,
+            limit_bytes,
+            evictable_bytes,
+            is_allowed: false.into(),
+            is_following: false.into(),
+        }
     }
 
     pub(super) fn set_allowed(&self, is_allowed: bool) {
         self.is_allowed.store(is_allowed, Relaxed);
+    }
+
+    pub(super) fn set_following(&self, is_following: bool) {
+        self.is_following.store(is_following, Relaxed);
+    }
+
+    pub(super) fn is_following(&self) -> bool {
+        self.is_following.load(Relaxed)
     }
 
     pub(super) fn set_evictable_bytes(&self, bytes: u64) {
@@ -45,7 +64,8 @@ impl CacheLoan {
 
     /// Returns how much the cache may hold now.
     pub(super) fn bytes_max(&self) -> u64 {
-        let returnable_bytes = self.own_bytes.saturating_add(self.evictable_bytes.load(Relaxed));
+        let evictable_bytes = if self.is_following() { u64::MAX } else { self.evictable_bytes.load(Relaxed) };
+        let returnable_bytes = self.own_bytes.saturating_add(evictable_bytes);
         self.limit_bytes.load(Relaxed).min(self.ceiling_bytes()).min(returnable_bytes)
     }
 

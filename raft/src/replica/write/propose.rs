@@ -38,7 +38,7 @@ use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::effects::ResolvedEntry;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::error::ProposalError;
 use super::eviction::EvictionTracker;
@@ -518,7 +518,9 @@ impl ProposeLoop {
         let expired_max = limits::EXPIRED_PER_ENTRY + self.last_deadlines;
         let entry = TimestampedLogCommands { stamp, expired_max, eviction: None, commands };
         if !entry.commands.iter().any(LogCommand::has_scripts) {
-            self.propose_entry(entry, waiting, Default::default(), leader).await;
+            if let Some(pause) = self.propose_entry(entry, waiting, Default::default(), leader).await {
+                Box::pin(self.pause_writes(pause, true)).await;
+            }
             return Vec::new();
         }
 
@@ -532,9 +534,27 @@ impl ProposeLoop {
             return self.fail_batch_as_not_leader(waiting);
         }
         let overflow = overflow.into_iter().zip(waiting.split_off(entry.commands.len()));
-        let overflow = overflow.map(|(command, waiting)| Proposal { command, waiting }).collect();
-        self.propose_entry(entry, waiting, (script_replies, growth), leader).await;
+        let overflow: Vec<_> = overflow.map(|(command, waiting)| Proposal { command, waiting }).collect();
+        if let Some(pause) = self.propose_entry(entry, waiting, (script_replies, growth), leader).await {
+            // The commands that are left have been checked against the present locks.
+            Box::pin(self.pause_writes(pause, overflow.is_empty())).await;
+        }
         overflow
+    }
+
+    /// Takes no command from the queue for a while. Holds go on, since their holders wait only briefly: a stream that
+    /// could set no mark would lose its last one, and then cost far more memory by copying all keys.
+    async fn pause_writes(&mut self, pause: Duration, may_hold: bool) {
+        let end = Instant::now() + pause;
+        while may_hold && Instant::now() < end && self.unparked.is_empty() && !self.is_locked() {
+            let hold = match self.next_hold.take() {
+                Some(hold) => Some(hold),
+                None => timeout_at(end, self.holds.recv()).await.unwrap_or_default(),
+            };
+            let Some(hold) = hold else { break };
+            self.serve_hold(hold).await;
+        }
+        sleep_until(end).await;
     }
 
     /// Refuses the writes whose senders may have been told that they were not applied, and so may have sent them again.
