@@ -4,31 +4,40 @@
 use std::fmt;
 use std::sync::Arc;
 
+use steadfast_io::transport::token::PresentedToken;
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::access::{SecretHash, UserDirectory, UserRecord, UserRights};
 use steadfast_state::permissions::AccessDenied;
 
 use super::Node;
 
-/// A logged-in user on whose behalf a [`Node`] acts, and whose rights it checks at each request.
+/// A logged-in client on whose behalf a [`Node`] acts, and whose rights it checks at each request.
 pub struct AuthenticatedCaller {
-    pub user: String,
-    /// The hash of the password or token that was presented. The login ends when the user no longer has that secret.
-    pub secret: SecretHash,
-    /// Called each time the user is refused something.
+    pub credential: CallerCredential,
+    /// Called each time the client is refused something.
     pub on_denied: Box<dyn Fn(&AccessDenied) + Send + Sync>,
 }
 
-impl AuthenticatedCaller {
-    /// Finds the caller's record. A new user of the same name has other secrets, and is not taken for the caller.
-    fn find_in<'a>(&self, users: &'a UserDirectory, now_ms: u64) -> Result<&'a UserRecord, AccessDenied> {
-        users.users.get(&self.user).filter(|it| it.accepts_secret(&self.secret, now_ms)).ok_or(AccessDenied::Login)
+/// What a client has logged in with. The login ends when that is no longer accepted.
+pub enum CallerCredential {
+    /// The name of a user, and the hash of the password or token that was presented.
+    User(String, SecretHash),
+    /// It allows everything, and depends on no user's record.
+    ClusterToken(PresentedToken),
+}
+
+impl fmt::Debug for CallerCredential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::User(name, _) => name.as_str(),
+            Self::ClusterToken(_) => "the cluster token",
+        })
     }
 }
 
 impl fmt::Debug for AuthenticatedCaller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Caller({})", self.user)
+        write!(f, "Caller({:?})", self.credential)
     }
 }
 
@@ -39,8 +48,8 @@ impl Node {
     }
 
     /// Whether this handle acts for a user.
-    pub fn has_caller(&self) -> bool {
-        self.caller.is_some()
+    pub fn acts_for_user(&self) -> bool {
+        self.caller.as_ref().is_some_and(|caller| matches!(caller.credential, CallerCredential::User(..)))
     }
 
     /// Returns a handle without the limits of this one's user, for work whose rights have been checked.
@@ -51,18 +60,32 @@ impl Node {
 
     /// Returns what the caller may do now. `None`: everything.
     pub fn caller_rights_if_restricted(&self) -> Result<Option<UserRights>, AccessDenied> {
-        let Some(caller) = &self.caller else { return Ok(None) };
-        let table = self.inner.ctx.routing_table();
-        let users = table.cluster_map().users();
-        Ok(Some(users.rights_of(caller.find_in(users, self.wall_ms())?)).filter(|rights| !rights.is_admin()))
+        Ok(self.read_user(|_, user, users| users.rights_of(user))?.filter(|rights| !rights.is_admin()))
     }
 
-    /// Returns the caller's [identity](UserRecord::identity), which is empty without a login.
+    /// Returns the caller's [identity](UserRecord::identity), which is empty unless the caller is a user.
     pub(super) fn caller_identity(&self) -> Result<String, AccessDenied> {
-        let Some(caller) = &self.caller else { return Ok(String::new()) };
-        let table = self.inner.ctx.routing_table();
-        let user = caller.find_in(table.cluster_map().users(), self.wall_ms());
-        user.map(|user| user.identity(&caller.user)).inspect_err(|denied| self.report_denied(denied))
+        let identity = self.read_user(|name, user, _| user.identity(name));
+        identity.map(Option::unwrap_or_default).inspect_err(|denied| self.report_denied(denied))
+    }
+
+    /// Checks that the login still holds, and reads the name and record of its user. `None`: the caller is no user.
+    fn read_user<T>(
+        &self,
+        read: impl FnOnce(&str, &UserRecord, &UserDirectory) -> T,
+    ) -> Result<Option<T>, AccessDenied> {
+        let Some(caller) = &self.caller else { return Ok(None) };
+        match &caller.credential {
+            CallerCredential::ClusterToken(token) if self.token().accepts(token) => Ok(None),
+            CallerCredential::ClusterToken(_) => Err(AccessDenied::Login),
+            CallerCredential::User(name, secret) => {
+                let table = self.inner.ctx.routing_table();
+                let users = table.cluster_map().users();
+                // A new user of the same name has other secrets, and is not taken for the caller.
+                let user = users.users.get(name).filter(|it| it.accepts_secret(secret, self.wall_ms()));
+                Ok(Some(read(name, user.ok_or(AccessDenied::Login)?, users)))
+            }
+        }
     }
 
     /// Applies a check to the caller's rights, unless they allow everything, and reports a refusal.

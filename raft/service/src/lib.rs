@@ -73,7 +73,7 @@ use self::status::probe::Probe;
 pub struct Node {
     pub(crate) inner: Arc<NodeInner>,
     pub(crate) forwarding: ForwardingMode,
-    /// The user on whose behalf requests run. `None`: an administrator, or the node itself.
+    /// The client on whose behalf requests run. `None`: one that needs no login, or the node itself.
     pub(crate) caller: Option<Arc<access::AuthenticatedCaller>>,
     pub(crate) modifiers: Option<Arc<WriteModifiers>>,
     pub(crate) script_reads: Option<ScriptReadsListener>,

@@ -25,6 +25,7 @@ use super::frame::{FrameWriteBuffer, PeerFrameReader};
 use super::hello::{ConnectionPurpose, HandshakeHello, HandshakeInfo, MemberId};
 use super::peer_state::PeerState;
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+use super::token::PresentedToken;
 use super::{PeerTransportInner, handshake};
 
 pub(super) struct AuthenticatedStream {
@@ -32,6 +33,7 @@ pub(super) struct AuthenticatedStream {
     pub(super) member: Option<MemberId>,
     /// The boot of the peer's process.
     pub(super) boot: BootNumber,
+    pub(super) token: PresentedToken,
     pub(super) address: PeerAddress,
 }
 
@@ -97,7 +99,7 @@ pub(super) async fn connect_to_any(
                     let others = u32::try_from(resolving.len() + dialling.len()).unwrap_or(u32::MAX);
                     let greeting = async { handshake_on_stream(inner, stream?, hello, &judge).await };
                     match timeout(left / others.saturating_add(1), greeting).await {
-                        Ok(Ok((stream, theirs))) => return Some((address.clone(), stream, theirs)),
+                        Ok(Ok(greeted)) => return Some((address.clone(), greeted)),
                         Ok(Err(cause)) => (address, cause),
                         Err(_late) => (address, connect_timeout_error(address)),
                     }
@@ -110,14 +112,14 @@ pub(super) async fn connect_to_any(
         }
     };
     let reached = timeout_at(deadline, tries).await;
-    let Ok(Some((address, stream, theirs))) = reached else {
+    let Ok(Some((address, (stream, theirs, token)))) = reached else {
         let address = addresses.first().expect("there is one at least");
         return Err(missed
             .unwrap_or_else(|| PeerConnectError { address: address.clone(), cause: connect_timeout_error(address) }));
     };
     let presented = theirs.info;
     let (member, boot) = (presented.member, presented.current_boot().boot);
-    Ok((AuthenticatedStream { stream, member, boot, address }, presented))
+    Ok((AuthenticatedStream { stream, member, boot, token, address }, presented))
 }
 
 fn connect_timeout_error(address: &PeerAddress) -> DisconnectReason {
@@ -129,10 +131,10 @@ async fn handshake_on_stream(
     mut stream: PeerStream,
     hello: &HandshakeHello,
     judge: &impl Fn(&HandshakeHello) -> Result<(), ConnectionRefusal>,
-) -> Result<(PeerStream, HandshakeHello), DisconnectReason> {
+) -> Result<(PeerStream, HandshakeHello, PresentedToken), DisconnectReason> {
     let refusal = match handshake::handshake_as_dialler(&*inner.net, &inner.token, &mut stream, hello.clone()).await {
-        Ok(theirs) => match judge(&theirs) {
-            Ok(()) => return Ok((stream, theirs)),
+        Ok((theirs, token)) => match judge(&theirs) {
+            Ok(()) => return Ok((stream, theirs, token)),
             Err(refusal) => refusal,
         },
         Err(DisconnectReason::ClosedLocally(refusal)) if refusal.code == ConnectionRefusalCode::Token => refusal,

@@ -31,16 +31,16 @@ use super::hello::{
     ConnectionPurpose, HandshakeHello, HandshakeInfo, HandshakeMessage, MemberId, receive_message, send_message,
 };
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
-use super::token::{self, ClusterToken, HandshakeTranscript};
+use super::token::{self, ClusterToken, HandshakeTranscript, PresentedToken};
 
-/// Runs the dialler's side of the handshake, and returns the acceptor's description. A refusal is attributed to a
-/// member only if it is sealed.
+/// Runs the dialler's side of the handshake, and returns the acceptor's description and token. A refusal is attributed
+/// to a member only if it is sealed.
 pub(super) async fn handshake_as_dialler(
     net: &dyn PeerNetwork,
     token: &ClusterToken,
     stream: &mut PeerStream,
     hello: HandshakeHello,
-) -> Result<HandshakeHello, DisconnectReason> {
+) -> Result<(HandshakeHello, PresentedToken), DisconnectReason> {
     let meant = hello.info.member.zip(hello.to).map(|(own, node)| MemberId { node, ..own });
     let mut talk = TranscriptStream { transcript: HandshakeTranscript::new(token), stream };
     talk.send(&HandshakeMessage::Hello(hello)).await?;
@@ -64,7 +64,7 @@ pub(super) async fn handshake_as_dialler(
             .map_err(DisconnectReason::ClosedLocally)?;
     }
     match response {
-        HandshakeMessage::Hello(theirs) => Ok(theirs),
+        HandshakeMessage::Hello(theirs) => Ok((theirs, talk.transcript.token())),
         HandshakeMessage::Refusal(refusing) => {
             // Ids are never reused, so any member can tell of a removal: it may have replaced the intended one.
             let is_removal = refusing.refusal.code == ConnectionRefusalCode::Left;
@@ -113,6 +113,11 @@ impl<'a> HandshakeAcceptor<'a> {
         talk.send(response).await?;
         let seal = talk.transcript.acceptor_mac_message();
         send_message(&mut talk.stream.writer, &seal).await
+    }
+
+    /// Returns the token with which the dialler has authenticated.
+    pub(super) fn token(&self) -> PresentedToken {
+        self.0.transcript.token()
     }
 
     pub(super) fn stream(&mut self) -> &mut PeerStream {

@@ -30,6 +30,7 @@ use super::outbound::{check_boot_is_current, idle_timeout_error, is_eof, log_dis
 use super::peer_state::{PeerState, SeenBoot};
 use super::pieces::ResponseSplitter;
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+use super::token::PresentedToken;
 use super::{IncomingPeerRequest, PeerTransportInner};
 
 pub(super) async fn accept_connections(inner: Arc<PeerTransportInner>, mut listener: Box<dyn PeerListener>) {
@@ -79,8 +80,8 @@ async fn handle_connection(
 ) {
     let shaken = timeout(limits::HANDSHAKE_TIMEOUT, accept_handshake(&inner, &mut stream)).await;
     drop(permit);
-    let hello = match shaken {
-        Ok(Ok(hello)) => hello,
+    let (hello, token) = match shaken {
+        Ok(Ok(accepted)) => accepted,
         Ok(Err(end)) => return log_rejected_caller(&inner, &from, &end),
         Err(_late) => return tracing::debug!(from, "handshake took too long"),
     };
@@ -96,7 +97,7 @@ async fn handle_connection(
         }
     }
     let purpose = hello.purpose;
-    let about = InboundPeerInfo { node, member, purpose, number, boot: hello.info.current_boot().boot };
+    let about = InboundPeerInfo { node, member, purpose, number, boot: hello.info.current_boot().boot, token };
     let end = serve_inbound(Arc::clone(&inner), known, about, stream).await;
     if matches!(purpose, ConnectionPurpose::Bootstrap | ConnectionPurpose::Reads) {
         return tracing::debug!(from, ?purpose, %end, "connection closed");
@@ -131,7 +132,7 @@ fn log_rejected_caller(inner: &PeerTransportInner, from: &str, end: &DisconnectR
 async fn accept_handshake(
     inner: &PeerTransportInner,
     stream: &mut PeerStream,
-) -> Result<HandshakeHello, DisconnectReason> {
+) -> Result<(HandshakeHello, PresentedToken), DisconnectReason> {
     let mut caller = HandshakeAcceptor::new(&inner.token, stream);
     let hello = match caller.authenticate_dialler(&*inner.net).await {
         Ok(hello) => hello,
@@ -149,7 +150,7 @@ async fn accept_handshake(
             let to = hello.info.member.map(|member| member.node);
             let response = HandshakeHello { purpose: hello.purpose, to, info: own };
             caller.send_response_and_mac(&HandshakeMessage::Hello(response)).await?;
-            Ok(hello)
+            Ok((hello, caller.token()))
         }
         Err(refusal) => {
             let refusing = HandshakeRefusalMessage { member: own.member, refusal: refusal.clone() };
@@ -196,6 +197,7 @@ struct InboundPeerInfo {
     purpose: ConnectionPurpose,
     number: u64,
     boot: BootNumber,
+    token: PresentedToken,
 }
 
 async fn serve_inbound(
@@ -290,6 +292,7 @@ impl InboundPeerConnection<'_> {
                 _changed = self.newest.changed() => self.check_not_superseded()?,
                 _now = tick.tick() => {
                     self.count_traffic();
+                    self.inner.token.check_peer(&self.remote.token).map_err(DisconnectReason::ClosedLocally)?;
                     self.check_idle_timeout()?;
                 }
                 () = wait_for_close(&mut self.closing), if self.receive_state == InboundDrainPhase::Open => self.send_go_away(),

@@ -32,7 +32,8 @@
 //!    which they were queued.
 //! 4. Once a newer boot of a peer is accepted, connections of its older boots close. If a peer reports that this node
 //!    is the older boot, this node stops.
-//! 5. A connection that receives nothing for [`limits::PEER_SILENCE_MAX`] is closed.
+//! 5. A connection that receives nothing for [`limits::PEER_SILENCE_MAX`] is closed, and so is one whose token has been
+//!    removed.
 //! 6. Unsent bytes, unanswered requests, unfinished handshakes and connections are bounded.
 //! 7. A draining node answers the requests it has received, if it can before the deadline.
 

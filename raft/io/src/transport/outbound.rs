@@ -24,6 +24,7 @@ use super::link::{PeerLink, PendingPeerResponse};
 use super::peer_state::{PeerState, SeenBoot};
 use super::pieces::ResponseJoiner;
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+use super::token::PresentedToken;
 
 /// Keeps one connection to a peer, for ever.
 pub(super) async fn maintain_connection(inner: Arc<PeerTransportInner>, known: Arc<PeerState>) {
@@ -108,13 +109,14 @@ pub(super) async fn serve_outbound(
     link: &PeerLink,
     connection: AuthenticatedStream,
 ) -> DisconnectReason {
-    let AuthenticatedStream { stream, member, boot, .. } = connection;
+    let AuthenticatedStream { stream, member, boot, token, .. } = connection;
     let mut asking = OutboundPeerConnection {
         inner,
         peer,
         link,
         member,
         boot,
+        token,
         newest: peer.newest.subscribe(),
         reader: PeerFrameReader::new(stream.reader),
         outgoing: FrameWriteBuffer::default(),
@@ -138,6 +140,7 @@ struct OutboundPeerConnection<'a> {
     link: &'a PeerLink,
     member: Option<MemberId>,
     boot: BootNumber,
+    token: PresentedToken,
     newest: watch::LatestValueReceiver<SeenBoot>,
     reader: PeerFrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: FrameWriteBuffer,
@@ -188,7 +191,10 @@ impl OutboundPeerConnection<'_> {
             tokio::select! {
                 biased;
                 _changed = self.newest.changed() => self.check_not_superseded()?,
-                _now = tick.tick() => self.check_idle_and_send_status()?,
+                _now = tick.tick() => {
+                    self.inner.token.check_peer(&self.token).map_err(DisconnectReason::ClosedLocally)?;
+                    self.check_idle_and_send_status()?;
+                }
                 written = self.outgoing.flush(writer), if !idle => written?,
                 read = self.reader.fill_buffer() => self.dispatch_received_frames(read)?,
                 () = self.link.wait_for_queued(), if idle => {}

@@ -33,7 +33,12 @@ use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 /// The cluster's shared secret, and while it is being replaced a second one, which is accepted but not used. The default
 /// is none. Clones share state.
 #[derive(Clone, Default)]
-pub struct ClusterToken(Arc<ArcSwap<Vec<Box<[u8]>>>>);
+pub struct ClusterToken(Arc<ArcSwap<Vec<Arc<[u8]>>>>);
+
+/// The token with which a client or a peer has logged in. The login lasts while the node [accepts](ClusterToken::accepts)
+/// it.
+#[derive(Clone)]
+pub struct PresentedToken(Arc<[u8]>);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTokenError {
@@ -55,7 +60,7 @@ impl ClusterToken {
     pub fn new(text: &[u8]) -> Result<Self, InvalidTokenError> {
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text).trim_ascii();
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let tokens: Vec<Box<[u8]>> = lines.filter(|line| !line.is_empty() || text.is_empty()).map(Box::from).collect();
+        let tokens: Vec<Arc<[u8]>> = lines.filter(|line| !line.is_empty() || text.is_empty()).map(Arc::from).collect();
         if 2 < tokens.len() {
             return Err(InvalidTokenError::TooMany);
         }
@@ -83,6 +88,26 @@ impl ClusterToken {
         self.0.load().iter().fold(false, |matches, token| matches | bool::from(token.ct_eq(presented)))
     }
 
+    /// Logs a client in, if `presented` is one of the tokens.
+    pub fn log_in(&self, presented: &[u8]) -> Option<PresentedToken> {
+        self.matches(presented).then(|| PresentedToken(Arc::from(presented)))
+    }
+
+    /// Whether a login still holds. Its token has been right, so the time of the comparison helps nobody to guess.
+    pub fn accepts(&self, login: &PresentedToken) -> bool {
+        let tokens = self.0.load();
+        tokens.is_empty() || tokens.contains(&login.0)
+    }
+
+    /// Refuses a peer whose token has been removed since its handshake.
+    pub(super) fn check_peer(&self, login: &PresentedToken) -> Result<(), ConnectionRefusal> {
+        if self.accepts(login) {
+            return Ok(());
+        }
+        let text = "the cluster token of this connection was removed; the nodes connect again if they share another";
+        Err(ConnectionRefusal::new(ConnectionRefusalCode::Token, text))
+    }
+
     /// Returns a MAC under each token, first the one in use, by which peers that have proved themselves notice that
     /// their tokens have drifted apart. It reveals no more than a handshake does.
     pub fn fingerprints(&self) -> Vec<u64> {
@@ -94,7 +119,7 @@ impl ClusterToken {
         self.0.load().iter().map(|token| fingerprint(token)).collect()
     }
 
-    /// Changes the token for all clones. Connections that are open stay so.
+    /// Changes the token for all clones. Logins with a token that `new` lacks end.
     pub fn replace(&self, new: &Self) {
         self.0.store(new.0.load_full());
     }
@@ -114,6 +139,12 @@ impl fmt::Debug for ClusterToken {
     }
 }
 
+impl fmt::Debug for PresentedToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token(secret)")
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum HandshakeSide {
     Dialler,
@@ -121,28 +152,38 @@ pub(super) enum HandshakeSide {
 }
 
 /// The handshake messages so far, keyed with each token that the other end may use. This end uses the first.
-pub(super) struct HandshakeTranscript(Vec<Hmac<Sha256>>);
+pub(super) struct HandshakeTranscript(Vec<(Hmac<Sha256>, PresentedToken)>);
 
 impl HandshakeTranscript {
     pub(super) fn new(token: &ClusterToken) -> Self {
-        let keyed = |key: &[u8]| Hmac::new_from_slice(key).expect("HMAC takes keys of any length");
+        let keyed = |key: &Arc<[u8]>| {
+            let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+            (mac, PresentedToken(Arc::clone(key)))
+        };
         let tokens = token.0.load();
-        Self(if tokens.is_empty() { vec![keyed(&[])] } else { tokens.iter().map(|it| keyed(it)).collect() })
+        Self(if tokens.is_empty() { vec![keyed(&Arc::from(&b""[..]))] } else { tokens.iter().map(keyed).collect() })
+    }
+
+    /// Returns the token in use, which is the other end's once its MAC is verified.
+    pub(super) fn token(&self) -> PresentedToken {
+        self.0[0].1.clone()
     }
 
     /// Adds a message, re-encoded by this end: its meaning counts, not the bytes received.
     pub(super) fn add(&mut self, message: &HandshakeMessage) {
         let encoded = message.encode();
-        self.0.iter_mut().for_each(|keyed| keyed.update(&encoded));
+        self.0.iter_mut().for_each(|(keyed, _)| keyed.update(&encoded));
     }
 
     pub(super) fn dialler_proof(&mut self, nonce: Nonce) -> HandshakeMessage {
-        let mac = mac_with_nonce(&self.0[0], &nonce, HandshakeSide::Dialler).finalize().into_bytes().into();
+        let mac = mac_with_nonce(&self.0[0].0, &nonce, HandshakeSide::Dialler).finalize().into_bytes().into();
         HandshakeMessage::Proof { nonce, mac }
     }
 
     pub(super) fn acceptor_mac_message(&self) -> HandshakeMessage {
-        HandshakeMessage::Seal(mac_with_nonce(&self.0[0], &[], HandshakeSide::Acceptor).finalize().into_bytes().into())
+        HandshakeMessage::Seal(
+            mac_with_nonce(&self.0[0].0, &[], HandshakeSide::Acceptor).finalize().into_bytes().into(),
+        )
     }
 
     /// Checks the other end's MAC. From then on, this end uses the token that the other has used.
@@ -152,7 +193,7 @@ impl HandshakeTranscript {
         nonce: &[u8],
         mac: &[u8; MAC_BYTES],
     ) -> Result<(), ConnectionRefusal> {
-        let used = self.0.iter().position(|keyed| mac_with_nonce(keyed, nonce, end).verify_slice(mac).is_ok());
+        let used = self.0.iter().position(|(keyed, _)| mac_with_nonce(keyed, nonce, end).verify_slice(mac).is_ok());
         used.map(|used| self.0.swap(0, used)).ok_or_else(|| {
             let text = "the tokens of these two nodes differ, or one of them has none; start all \
                         nodes of the cluster with the same --token-file";

@@ -23,7 +23,7 @@ use std::time::Duration;
 use steadfast_client::api::moves::{LoginVerdict, RedisLogin};
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_service::Node;
-use steadfast_service::access::AuthenticatedCaller;
+use steadfast_service::access::{AuthenticatedCaller, CallerCredential};
 use steadfast_state::entry::access::{SecretHash, UserDirectory, UserRecord, UserToken};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
@@ -83,10 +83,10 @@ impl ClientLogin {
 
     /// Whether the login is by the cluster token, or needed none, and so depends on no user's record.
     pub(crate) fn is_of_cluster(&self) -> bool {
-        !self.node.has_caller()
+        !self.node.acts_for_user()
     }
 
-    /// Whether the login's user still exists and is enabled, and its secret is still valid.
+    /// Whether the login's secret is still valid, and its user, if any, still exists and is enabled.
     pub(crate) fn is_valid(&self) -> bool {
         self.node.caller_rights_if_restricted().is_ok()
     }
@@ -113,8 +113,11 @@ impl Authenticator {
     ) -> Result<ClientLogin, LoginError> {
         // Clients configured with only a password send it as `default`, or with an empty name.
         let name = name.filter(|name| !name.is_empty() && *name != DEFAULT_USER.as_bytes());
-        if name.is_none() && node.token().is_set() && node.token().matches(secret) {
-            return Ok(ClientLogin::as_default_user(node, source));
+        if name.is_none()
+            && let Some(token) = node.token().log_in(secret)
+        {
+            let actor = ClientLogin::as_default_user(node, source).actor;
+            return Ok(self.create_login(node, actor, CallerCredential::ClusterToken(token)));
         }
         // A node that has lost its disk still gets the cluster's clients, which must learn to ask another.
         let is_of_user = name.is_some() || secret.starts_with(secret::TOKEN_PREFIX.as_bytes());
@@ -130,7 +133,7 @@ impl Authenticator {
         {
             let actor = AuditActor { user: Some(owner.clone()), token: Some(token.name.clone()), source };
             if user.accepts_secret(&hash, node.wall_ms()) {
-                return Ok(self.create_login(node, actor, hash));
+                return Ok(self.create_login(node, actor, CallerCredential::User(owner.clone(), hash)));
             }
             self.audit.record_denial(&actor, "auth", "AUTH");
             return Err(LoginError::WrongCredentials);
@@ -148,7 +151,8 @@ impl Authenticator {
             Err(LoginError::WrongCredentials)
         };
         let hash = checked.inspect_err(|_| self.audit.record_denial(&actor, "auth", "AUTH"))?;
-        Ok(self.create_login(node, actor, hash))
+        let user = actor.user.clone().expect("only users have passwords");
+        Ok(self.create_login(node, actor, CallerCredential::User(user, hash)))
     }
 
     /// Returns the hash of a password, if it is one of the user's.
@@ -212,11 +216,10 @@ impl Authenticator {
         LoginVerdict::Accepted
     }
 
-    fn create_login(&self, node: &Node, actor: AuditActor, secret: SecretHash) -> ClientLogin {
+    fn create_login(&self, node: &Node, actor: AuditActor, credential: CallerCredential) -> ClientLogin {
         let (audit, audited) = (Arc::clone(&self.audit), actor.clone());
         let caller = AuthenticatedCaller {
-            user: actor.user.clone().expect("only users have secrets"),
-            secret,
+            credential,
             on_denied: Box::new(move |denied| audit.record_access_denied(&audited, denied)),
         };
         ClientLogin { node: node.acting_for(caller), actor }

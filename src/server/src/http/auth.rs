@@ -44,7 +44,6 @@ pub(super) async fn authenticate(
     if let Some((last, login)) = &*caller.last_login.lock()
         && bool::from(last.ct_eq(header))
         && login.is_valid()
-        && (!login.is_of_cluster() || has_cluster_token(&app.node, header))
     {
         return Ok(Some(Arc::clone(login)));
     }
@@ -68,12 +67,6 @@ pub(super) async fn authenticate(
     })?);
     *caller.last_login.lock() = Some((header.to_vec(), Arc::clone(&login)));
     Ok(Some(login))
-}
-
-/// Whether an `Authorization` header has a cluster token that the node accepts now. The usual spelling is not copied.
-fn has_cluster_token(node: &Node, header: &[u8]) -> bool {
-    header.strip_prefix(b"Bearer ").is_some_and(|secret| node.token().matches(secret))
-        || parse_authorization(header).is_some_and(|(_, secret)| node.token().matches(&secret))
 }
 
 /// Returns the name, if there is one, and the secret of an `Authorization` header.
@@ -340,6 +333,15 @@ mod tests {
             for stream in [&mut watch, &mut messages] {
                 let rest = read_until(stream, "app:later").await;
                 assert!(rest.contains("revoked") && !rest.contains("app:later"), "{rest}");
+            }
+
+            let mut watch = connection.send_request(Some(TOKEN), "GET /v1/watch", "").await;
+            let mut messages = connection.send_request(Some(TOKEN), "GET /v1/subscribe?pattern=__key*", "").await;
+            connection.app.node.token().replace(&ClusterToken::new(b"the-next-token-of-the-nodes").unwrap());
+            connection.request_text("admin", "PUT /v1/kv/app:last", "v").await;
+            for stream in [&mut watch, &mut messages] {
+                let rest = read_until(stream, "app:last").await;
+                assert!(rest.contains("revoked") && !rest.contains("app:last"), "{rest}");
             }
         });
     }

@@ -11,6 +11,7 @@ use steadfast_client::api::activity::ClientProtocol;
 use steadfast_codec::limits::RequestLimits;
 use steadfast_codec::types::{Database, ReleaseVersion, TtlMs};
 use steadfast_config::RedisTimeout;
+use steadfast_io::transport::token::ClusterToken;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::Node;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -392,6 +393,8 @@ fn text_and_sasl_logins_get_the_rights_of_their_users() {
         assert_eq!(client.run_binary(0x21, "PLAIN", "\0default\0wrong").await, refused);
         assert_eq!(client.run_binary(0x21, "PLAIN", &format!("\0default\0{TOKEN}")).await.0, 0);
         assert_eq!(client.run_binary(0x00, "app:k", "").await, (0, "\0\0\0\0v".to_owned()));
+        node.token().replace(&ClusterToken::new(b"the-next-token-of-the-nodes").unwrap());
+        assert_eq!(client.run_binary(0x00, "app:k", "").await, refused, "its token was removed");
     });
 }
 

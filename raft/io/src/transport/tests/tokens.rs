@@ -175,3 +175,30 @@ async fn no_kind_of_peer_request_is_served_without_the_token() {
     })
     .await;
 }
+
+/// Each end checks for itself, since a peer with a leaked token would not hang up.
+#[tokio::test(start_paused = true)]
+async fn connections_last_only_while_their_token_is_accepted() {
+    with_seed(46, async {
+        let specs = [spec_with_token(1, ONE), spec_with_token(2, ONE)];
+        let [first, second] = specs.each_ref().map(|spec| spec.token.clone());
+        let [a, b] = start_nodes(&SimNetwork::new(46), specs).await;
+        a.wait_connected(2, true).await;
+        b.wait_connected(1, true).await;
+        let connections = || a.transport.peer(NodeId(2)).unwrap().counters().connections.get();
+        let before = connections();
+
+        first.replace(&test_token(&format!("{OTHER}\n{ONE}")));
+        sleep(Duration::from_secs(3)).await;
+        assert!(a.is_connected(2) && b.is_connected(1) && connections() == before);
+
+        first.replace(&test_token(OTHER));
+        sleep(Duration::from_secs(3)).await;
+        assert!(!a.is_connected(2) && !b.is_connected(1));
+
+        second.replace(&test_token(OTHER));
+        a.wait_connected(2, true).await;
+        b.wait_connected(1, true).await;
+    })
+    .await;
+}

@@ -211,6 +211,28 @@ fn revoked_rights_apply_to_open_connections() {
 }
 
 #[test]
+fn removing_a_cluster_token_logs_out_the_connections_that_used_it() {
+    with_auth_port(1, async |port| {
+        let next = "the-next-token-of-the-nodes";
+        let connect = || RespTestClient::connect_and_log_in(&port, TOKEN);
+        let (mut idle, mut waiting, mut listening) = tokio::join!(connect(), connect(), connect());
+        listening.send("SUBSCRIBE c\r\n").await;
+        listening.expect_bytes(b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
+        pops::send_and_wait_until_blocked(&port, &mut waiting, "BLPOP l 0").await;
+        port.node.token().replace(&ClusterToken::new(format!("{next}\n{TOKEN}").as_bytes()).unwrap());
+        assert_eq!(idle.run_inline("SET k v").await, "+OK");
+
+        let mut renewed = RespTestClient::connect_and_log_in(&port, next).await;
+        port.node.token().replace(&ClusterToken::new(next.as_bytes()).unwrap());
+        renewed.run_inline("RPUSH l job\r\nPUBLISH c news").await;
+        waiting.expect_bytes(b"-NO").await;
+        assert_eq!(listening.read_to_end().await, "");
+        assert!(idle.run_and_quit("DEL k").await.starts_with("-NOAUTH"));
+        assert_eq!(renewed.run_inline("EXISTS k l").await, ":2");
+    });
+}
+
+#[test]
 fn deleting_users_together_with_default_deletes_nobody() {
     with_auth_port(1, async |port| {
         let mut root = RespTestClient::connect_and_log_in(&port, TOKEN).await;

@@ -52,8 +52,7 @@ pub(super) const SECURITY: Check = Check {
             scope: Scope::Warning,
             severity: Severity::Warning,
             when: "a node uses a [cluster token](operate/security.md#cluster-token) that a peer does not accept",
-            what: "the cluster tokens differ: peers do not accept that of {nodes}, and a restart or a broken \
-                   connection will cut them apart",
+            what: "the cluster tokens differ: peers do not accept that of {nodes}, which cuts them apart",
             fix: "make the others' token the first line of the token file on {nodes}; a new token must first be the \
                   second line on all nodes",
             examine: |facts| Vec::from_iter(Evidence::against(nodes_with_refused_token(facts))),
