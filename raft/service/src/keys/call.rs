@@ -10,6 +10,7 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use tokio::time::Instant;
 
+use super::flush::call_may_use_db_0;
 use super::{KeysHandle, LargeReply};
 use crate::misplaced::retry_misplaced;
 
@@ -31,7 +32,7 @@ impl<'a> KeysHandle<'a> {
             self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
             self.node.commands().check_calls_supported(calls.iter())?;
             self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
-            self.wait_for_due_flush_to_read(consistency, deadline).await?;
+            self.wait_for_due_flush_to_read(|| calls.iter().any(call_may_use_db_0), consistency, deadline).await?;
             let response = retry_misplaced!(self.node, self.read_calls(calls, consistency, deadline).await)?;
             self.inner.replicas.hits.add(response.header.hits);
             Ok(response)

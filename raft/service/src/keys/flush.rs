@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! 1. It runs at most once: it is decided only while the map has it.
-//! 2. It deletes nothing that was sent after its time: from then on, requests for keys wait until it has run.
+//! 2. It deletes nothing that was sent after its time: from then on, requests that may use database 0 wait until it
+//!    has run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,9 @@ use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
+use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::meta::MetaCommand;
-use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -42,7 +44,7 @@ impl<'a> KeysHandle<'a> {
         Box::pin(async move {
             self.authorize_delete_prefix(Database::ZERO, b"")?;
             self.node.require(Feature::ScheduledFlush, deadline).await?;
-            self.wait_for_due_flush(deadline).await?;
+            self.wait_for_due_flush(|| true, deadline).await?;
             self.inner.router.change_map(MetaCommand::ScheduleFlush(time), deadline).await.map(drop)
         })
     }
@@ -66,21 +68,29 @@ impl<'a> KeysHandle<'a> {
         Box::pin(async move { self.inner.router.change_map(MetaCommand::EndFlush(time), deadline).await.map(drop) })
     }
 
-    /// Waits while a scheduled flush of database 0 is due and has not run.
-    pub(super) async fn wait_for_due_flush(self, deadline: Instant) -> Result<(), RequestError> {
+    /// Makes a request wait while a scheduled flush is due and has not run, if the request `may_use_db_0`.
+    pub(super) async fn wait_for_due_flush(
+        self,
+        may_use_db_0: impl FnOnce() -> bool,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
         let scheduled = self.inner.ctx.with_cluster_map(ClusterMap::scheduled_flush);
-        let Some(time) = scheduled.filter(|time| *time <= self.cluster_time()) else { return Ok(()) };
+        let Some(time) = scheduled.filter(|time| *time <= self.cluster_time() && may_use_db_0()) else { return Ok(()) };
         let ended = Box::pin(timeout_at(deadline, self.inner.wait_until_unscheduled(time))).await;
         ended.or(Err(RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Locks })))
     }
 
-    /// Makes a read wait while a scheduled flush of database 0 is due and has not run, unless the read may be stale.
+    /// Does the same for a read, unless it may be stale.
     pub(super) async fn wait_for_due_flush_to_read(
         self,
+        may_use_db_0: impl FnOnce() -> bool,
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<(), RequestError> {
-        if let ReadConsistency::Stale { .. } = consistency { Ok(()) } else { self.wait_for_due_flush(deadline).await }
+        if let ReadConsistency::Stale { .. } = consistency {
+            return Ok(());
+        }
+        self.wait_for_due_flush(may_use_db_0, deadline).await
     }
 
     /// Runs the flush that is scheduled for `time`, if this node leads shard 0 by then, and retries until the flush
@@ -117,6 +127,20 @@ impl<'a> KeysHandle<'a> {
         let lead_ms = replica.and_then(|it| it.time().current_log_time()?.0.checked_signed_diff(self.node.wall_ms()));
         lead_ms.filter(|ms| limits::SAME_CLOCK_MS_MAX < ms.unsigned_abs()).unwrap_or(0)
     }
+}
+
+pub(super) fn request_may_use_db_0(request: &WriteRequest) -> bool {
+    let tested = request.conditions.iter().map(|condition| &condition.key);
+    tested.chain(request.all_commands().filter_map(KeyCommand::key)).any(|key| key.db() == Database::ZERO)
+        || request.calls().any(call_may_use_db_0)
+}
+
+/// A script can select the database, and `MOVE`, `COPY` and `SWAPDB` can name it.
+pub(super) fn call_may_use_db_0(call: &RedisCall) -> bool {
+    call.db == Database::ZERO
+        || call.is_lua()
+        || call.name() == "SWAPDB"
+        || call.stored_keys().any(|key| key.db() == Database::ZERO)
 }
 
 impl NodeInner {

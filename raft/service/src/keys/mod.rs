@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rand::RngExt as _;
-use steadfast_codec::types::{Key, LeaderTerm, Revision, TtlMs, Value};
+use steadfast_codec::types::{Database, Key, LeaderTerm, Revision, TtlMs, Value};
 use steadfast_codec::{Encode, Feature, limits};
 use steadfast_raft::node::api::{
     FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
@@ -100,7 +100,7 @@ impl<'a> KeysHandle<'a> {
         if key.is_extended() {
             self.node.require(Feature::ExtendedKeys, deadline).await?;
         }
-        self.wait_for_due_flush_to_read(consistency, deadline).await?;
+        self.wait_for_due_flush_to_read(|| key.db() == Database::ZERO, consistency, deadline).await?;
         self.inner.router.send(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline).await
     }
 
@@ -148,7 +148,7 @@ impl<'a> KeysHandle<'a> {
             })?;
 
             // A delayed flush that is due must run first, or it would delete this write.
-            self.wait_for_due_flush(deadline).await?;
+            self.wait_for_due_flush(|| flush::request_may_use_db_0(request), deadline).await?;
 
             // Send the request. After a split or merge it is placed again, but only if it was not applied.
             self.fill_batch_options(request, script_rights.flatten());

@@ -1,10 +1,11 @@
 //! A scheduled flush runs once, and deletes nothing that is sent after its time.
 
 use steadfast_codec::Feature;
-use steadfast_codec::types::LogTime;
+use steadfast_codec::types::{Database, LogTime};
 use steadfast_raft::node::api::ForwardingMode;
+use steadfast_state::entry::call::RedisReply;
 
-use super::cross_shard::{bootstrap, leader_of, shard_of};
+use super::cross_shard::{bootstrap, hosts_of, isolate, leader_of, shard_of};
 use super::*;
 
 const DELAY: Duration = Duration::from_secs(3);
@@ -72,6 +73,30 @@ fn write_waits_for_a_flush_whose_coordinator_has_just_died() {
             .await
             .expect("two of three are up");
         assert_only_the_later_write_is_left(&hosts[0], keys).await;
+    });
+}
+
+#[test]
+fn flush_that_waits_for_a_shard_holds_up_only_what_may_use_its_database() {
+    with_hosts(5, |hosts, fabric| async move {
+        let keys = fill_and_schedule(&hosts).await;
+        let lost = hosts_of(&hosts, shard_of(&hosts, keys[0]))[..2].to_vec();
+        let served = keys.into_iter().find(|key| !hosts_of(&hosts, shard_of(&hosts, key)).contains(&lost[0]));
+        let key = served.expect("no node has all shards");
+        let node = &hosts[(0..hosts.len()).find(|host| !lost.contains(host)).expect("three are left")].node;
+        lost.iter().for_each(|host| isolate(&fabric, hosts.len(), *host));
+        sleep(2 * DELAY).await;
+        let run = async |db: u8, words: &[&str]| {
+            let args = words[1..].iter().map(|word| Bytes::from(word.to_string())).collect();
+            let call = node.commands().parse_call(Database::new(db).unwrap(), words[0].as_bytes(), args).unwrap();
+            let (mut calls, deadline) = (vec![call], Instant::now() + PATIENCE);
+            let response = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await;
+            response.ok().map(|mut response| response.body.remove(0))
+        };
+        assert_eq!(run(1, &["SET", key, "v"]).await, Some(RedisReply::Done));
+        assert_eq!(run(1, &["EXISTS", key]).await, Some(RedisReply::Integer(1)));
+        assert_eq!(run(1, &["MOVE", key, "0"]).await, None);
+        assert_eq!(run(0, &["EXISTS", key]).await, None);
     });
 }
 
