@@ -10,6 +10,7 @@ use super::namespaces::{set_namespace, test_namespace};
 use super::reshards::{bootstrap_shards, split_and_merge};
 use super::sessions::{deadline, run};
 use super::*;
+use crate::keys::blocking::{FillPolicy, LongPollRead};
 use crate::modifiers::{IdempotencyKey, WriteModifiers};
 
 /// The quota holds so many of the keys that `fill` writes.
@@ -170,5 +171,19 @@ fn a_write_across_shards_gets_room_where_it_adds() {
             assert_eq!(call(&hosts[1], words).await.unwrap().failure(), None, "{}", words[0]);
         }
         assert!(call(&hosts[1], &["COPY", "job{a}", "job{b}"]).await.unwrap().failure().is_some());
+    });
+}
+
+#[test]
+fn a_miss_in_a_full_namespace_is_answered_at_once_without_a_lease() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 1, NoEviction).await;
+        assert_eq!(fill(&hosts[0], "a", KEYS_MAX).await, KEYS_MAX);
+        let (key, began) = (Key::try_from(Bytes::from("job")).unwrap(), Instant::now());
+        let read = LongPollRead { key: &key, wait_max: PATIENCE, timeout: PATIENCE };
+        let times =
+            FillPolicy { lease: PATIENCE, stale_while_revalidate: Duration::ZERO, stale_if_error: Duration::ZERO };
+        let missed = hosts[1].node.keys().get_or_lease(read, times, Box::pin(std::future::pending())).await.unwrap();
+        assert!(missed.lease.is_none() && missed.read.body.is_none() && began.elapsed() < PATIENCE);
     });
 }

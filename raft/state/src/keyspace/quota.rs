@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use steadfast_codec::types::Key;
+use steadfast_codec::types::{Key, ReleaseVersion};
 
 use super::charge::Charge;
 use super::undo::Savepoint;
@@ -61,11 +61,14 @@ impl Keyspace {
             bytes_max,
             namespace: settings.list()[index].name.clone(),
         };
+        // Releases up to 0.5 never refuse a miss lease.
+        let counts = |stored: &StoredKeyValue| {
+            stored.is_unexpired_at(self.now) && (ReleaseVersion::V0_6 <= self.release || !stored.is_miss_lease())
+        };
         let mut deltas = BTreeMap::<usize, NamespaceDelta>::new();
         for (key, before) in &checkpoint.undo.stored {
             let Ok(index) = settings.binary_search_by_key_prefix(key) else { continue };
-            let [before, after] =
-                [before.as_ref(), self.stored.get(key)].map(|stored| stored.filter(|it| it.exists_at(self.now)));
+            let [before, after] = [before.as_ref(), self.stored.get(key)].map(|stored| stored.filter(|it| counts(it)));
             // Memcached's `touch` changes a deadline, but no revision.
             let version = |stored: &StoredKeyValue| (stored.revision(), stored.deadline());
             if before.map(version) == after.map(version) {
@@ -98,5 +101,5 @@ impl Keyspace {
 }
 
 fn value_bytes(stored: Option<&StoredKeyValue>) -> u64 {
-    stored.map_or(0, StoredKeyValue::value_bytes)
+    stored.filter(|it| !it.is_miss_lease()).map_or(0, StoredKeyValue::value_bytes)
 }

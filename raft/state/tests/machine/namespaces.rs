@@ -289,6 +289,22 @@ fn redis_reply(state: &mut ShardStateMachine, line: &str) -> RedisReply {
 }
 
 #[test]
+fn miss_leases_stay_within_a_quota_and_are_no_values() {
+    for (release, is_refused) in [(ReleaseVersion::V0_5, false), (ReleaseVersion::V0_6, true)] {
+        let mut state = initial_state();
+        let namespace =
+            NamespaceConfig { value_bytes_max: Some(1), ..test_namespace("k", 400, EvictionPolicy::NoEviction) };
+        apply_command(&mut state, set_namespaces_command(1, [namespace]));
+        let LogCommand::Write(mut request) = redis_command("SET other v") else { unreachable!() };
+        request.batch_options_mut().unwrap().release = release;
+        apply_command(&mut state, LogCommand::Write(request));
+        assert!(matches!(redis_reply(&mut state, "MISSLEASE k1 900"), RedisReply::Integer(1..)));
+        assert_eq!(redis_reply(&mut state, "MISSLEASE k2 900").failure().is_some(), is_refused);
+        assert_eq!(redis_reply(&mut state, "SET k1 v"), RedisReply::Done);
+    }
+}
+
+#[test]
 fn persist_cannot_pin_more_than_a_volatile_quota() {
     let mut state = initial_state();
     apply_command(&mut state, set_namespaces_command(1, [test_namespace("v", 150, EvictionPolicy::VolatileTtl)]));

@@ -6,6 +6,7 @@
 //!   fresh value          -> the value
 //!   missing, no lease    -> a lease: the revision that a write must name as its condition
 //!   missing, leased      -> wait for the value, or for the lease to expire
+//!   missing, quota full  -> a miss without a lease
 //!   stale value          -> the value and a lease for one client of this node; others get the
 //!                           value within stale-while-revalidate, or else wait
 //! ```
@@ -27,6 +28,7 @@ use steadfast_raft::node::api::{
 use steadfast_raft::replica::waits::KeyWaitRegistration;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::RedisReply;
+use steadfast_state::failure::FailureKind;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until};
 
@@ -224,7 +226,12 @@ impl KeyWaiter for FillWaiter<'_> {
         }
         if read.body.is_none() && self.other_lease_ends_at.is_none_or(|end| end <= began) {
             let asked = request_cache_fill_lease(self.reader.node, key, self.times.lease, began + timeout);
-            let Some(number) = asked.await? else {
+            let reply = asked.await?;
+            // A full namespace would refuse the value too, so the client has no lease to wait for.
+            if reply.failed_with(FailureKind::OutOfMemory) {
+                return Ok(Some(FillRead { read, lease: None, stale: None }));
+            }
+            let RedisReply::Integer(number) = reply else {
                 self.reader.next_read = None;
                 return Ok(None);
             };
@@ -239,21 +246,18 @@ impl KeyWaiter for FillWaiter<'_> {
 }
 
 /// Asks the key's shard for a lease: the sole right to fetch the missing value. Returns the lease's revision, or the
-/// negated milliseconds that another client's lease has left; `None` if the key exists.
+/// negated milliseconds that another client's lease has left; nil if the key exists.
 async fn request_cache_fill_lease(
     node: &Node,
     key: &Key,
     lease: Duration,
     deadline: Instant,
-) -> Result<Option<i64>, RequestError> {
+) -> Result<RedisReply, RequestError> {
     let (operation, _) = CommandSpec::by_name(b"MISSLEASE").expect("it is listed");
     let args = vec![key.clone().into_bytes(), lease.as_millis().to_string().into()];
     let call = node.commands().validate_call(key.db(), operation, args).expect("both words were checked");
     let answered = node.keys().run_calls(&mut vec![call], ReadConsistency::Linearizable, deadline).await?;
-    Ok(match answered.body.first() {
-        Some(RedisReply::Integer(number)) => Some(*number),
-        _ => None,
-    })
+    Ok(answered.body.into_iter().next().unwrap_or(RedisReply::Nil))
 }
 
 impl FillPolicy {
