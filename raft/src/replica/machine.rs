@@ -55,6 +55,9 @@ type MachineSnapshot = openraft::type_config::alias::SnapshotOf<OpenraftTypeConf
 type MachineSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<OpenraftTypeConfig>;
 
 const SHORTAGE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Followers learn at once that an entry which adds more is committed, since their nodes' leaders admit writes by the
+/// memory that is in use.
+const UNANNOUNCED_GROWTH_BYTES_MAX: u64 = 64 << 10;
 
 /// One node's copy of one shard, shared by readers and the task that applies entries.
 pub struct SharedReplicaState {
@@ -93,7 +96,7 @@ pub struct SharedReplicaState {
     pub(super) is_stopped: AtomicBool,
     /// Whether a slow entry or a snapshot is being applied, which takes any replica long.
     pub(super) is_in_long_work: AtomicBool,
-    /// Whether the entry that this leader has just applied is awaited on other nodes.
+    /// Whether the entry that this leader has just applied is awaited on other nodes, or takes much of their memory.
     pub(super) has_news_for_followers: AtomicBool,
     pub(super) hashes: StateHashes,
     marks: KeptMarks,
@@ -319,7 +322,12 @@ impl SharedReplicaState {
     /// Notes what only the leader that has proposed an entry needs of its changes.
     pub(super) fn note_changes_as_leader(&self, changes: &mut AppliedKeyChanges, state: &ShardStateMachine) {
         self.count_lookups(std::mem::take(&mut changes.lookups), state);
-        if changes.wakeups.iter().any(is_session_wakeup_key) || self.waits.are_awaited_elsewhere(&changes.keys) {
+        // The usage is still that before the entry.
+        let has_grown_much = self.state_bytes() + UNANNOUNCED_GROWTH_BYTES_MAX < counted_bytes(state);
+        if has_grown_much && self.capacity.bytes_max().is_some()
+            || changes.wakeups.iter().any(is_session_wakeup_key)
+            || self.waits.are_awaited_elsewhere(&changes.keys)
+        {
             self.has_news_for_followers.store(true, Ordering::Relaxed);
         }
     }

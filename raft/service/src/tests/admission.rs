@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use steadfast_cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest};
+use steadfast_codec::limits::COMMIT_HOLD;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -35,10 +36,8 @@ fn is_refused_for_memory(result: &Result<RedisReply, RequestError>) -> bool {
 #[test]
 #[ignore = "slow"]
 fn concurrent_writes_that_each_fit_do_not_pass_the_limit_together() {
-    // A known fault: a leader counts the writes of other nodes' leaders only once its node has applied them. So with
-    // leaders on three nodes, only each one's own writes are bounded.
-    // See exceptions.toml: leaders-pass-memory-max.
-    for (prefix, expected) in [("{seen}", 31..=31), ("seen", 31..=3 * 31)] {
+    // Leaders on three nodes do not know what the others have in flight, which a limit this small makes a large part.
+    for (prefix, expected) in [("{seen}", 31..=31), ("seen", 31..=56)] {
         with_hosts(0, |_, fabric| {
             let expected = expected.clone();
             async move {
@@ -52,6 +51,20 @@ fn concurrent_writes_that_each_fit_do_not_pass_the_limit_together() {
             }
         });
     }
+}
+
+#[test]
+fn followers_count_a_large_write_as_soon_as_a_message_can_tell_them() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_fresh_hosts(&fabric, 3, with_memory_max(32)).await;
+        let key = bootstrap(&hosts).await[0];
+        sleep(Duration::from_secs(3)).await;
+        let leader = &hosts[leader_of(&hosts, shard_of(&hosts, key))];
+        fabric.set_latency(Duration::from_millis(1), Duration::from_millis(1));
+        assert_eq!(call(leader, &["SETBIT", key, MIB_OFFSET, "1"]).await, Ok(RedisReply::Integer(0)));
+        sleep(COMMIT_HOLD - Duration::from_millis(1)).await;
+        assert!(hosts.iter().all(|host| data_mib(host) == 1));
+    });
 }
 
 #[test]

@@ -205,7 +205,7 @@ impl ProposeLoop {
         ProposalCallback(Box::new(move |result| {
             let EntryClients { replies, script_replies, count, queued_bytes, log_space, memory } = clients;
             if let Ok(applied) = &result {
-                // Followers usually learn of a commit with the next entry, but their blocked clients should not wait.
+                // Followers usually learn of a commit with the next entry, but some news should not wait.
                 if replica.has_news_for_followers.swap(false, Ordering::Relaxed) {
                     network.announce_commit_to_all(applied.log_id.index);
                 }
