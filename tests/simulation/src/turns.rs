@@ -16,7 +16,6 @@ use crate::seeds::{run_seeds, simulate_or_explain};
 use crate::tools::site::{Site, words_of};
 use crate::value::Value;
 
-// See exceptions.toml: turns-of-four-seeds.
 const FIXED_SEEDS: u64 = 4;
 const STEPS: usize = 40;
 /// Clients that arrive further apart than this are served in order.

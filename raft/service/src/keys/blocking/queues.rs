@@ -20,6 +20,8 @@
 //!    not crowd out other clients' reads.
 //! 4. Clients with many keys join and leave in steps, one at a time, so the thread's other tasks wait for one step
 //!    only.
+//! 5. A count may be older than the line: clients that have left since may have taken some of its items. Only the first
+//!    in line gets a turn on those, since it overtakes nobody if they are gone.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,11 +104,21 @@ struct KeyQueue {
     is_passed_over: bool,
     /// How many clients have a turn on this key.
     trying: usize,
+    /// How many turns on this key have ended.
+    turns_ended: usize,
     /// The clients with a turn whose pops are not yet submitted. They submit in order, whichever threads they are on.
     starting: BTreeSet<u64>,
     /// Makes the queue's watcher check the key again.
     recheck: Arc<Notify>,
     watch: Task<()>,
+}
+
+/// A key's line as it was when a count of its items began.
+#[derive(Debug)]
+struct LineBeforeCount {
+    /// When the clients of other nodes came.
+    elsewhere: Vec<Instant>,
+    turns_ended: usize,
 }
 
 #[derive(Debug)]
@@ -161,6 +173,11 @@ impl BlockedClientQueues {
         self.node.inner.waiters.arrivals_besides(self.member, &awaited.probe)
     }
 
+    fn line_before_count(&self, awaited: &AwaitedKey) -> LineBeforeCount {
+        let turns_ended = self.state.lock().key_queues.get(awaited).map_or(0, |line| line.turns_ended);
+        LineBeforeCount { elsewhere: self.arrivals_elsewhere(awaited), turns_ended }
+    }
+
     /// Tells other nodes of a key's first clients, if those consume its items.
     fn report(&self, awaited: &AwaitedKey, line: &KeyQueue) {
         if awaited.is_consumed() {
@@ -191,14 +208,28 @@ impl BlockedClientQueues {
 
     /// Gives turns to pop to the clients that have been blocked the longest, one per item. Those of other nodes came at
     /// `elsewhere`. Returns whether a client was passed over for them.
-    fn wake_one_waiter_per_item(&self, awaited: &AwaitedKey, items: usize, elsewhere: &[Instant]) -> bool {
+    fn wake_one_waiter_per_item(
+        &self,
+        awaited: &AwaitedKey,
+        items: usize,
+        elsewhere: &[Instant],
+        before: &LineBeforeCount,
+    ) -> bool {
         let mut all = self.state.lock();
         let BlockedClientTable { key_queues, turns, turns_given, busy, .. } = &mut *all;
         let Some(line) = key_queues.get_mut(awaited) else { return false };
-        let mut is_passed_over = false;
+        let (mut is_passed_over, ended_here) = (false, line.turns_ended.saturating_sub(before.turns_ended));
         for (number, QueuedClient { wakeup, waiter, .. }) in &line.waiting {
-            if items <= line.trying + elsewhere.partition_point(|since| *since < waiter.since) {
-                is_passed_over = line.trying < items && line.trying < line.waiting.len();
+            let earlier = |arrivals: &[Instant]| arrivals.partition_point(|since| *since < waiter.since);
+            let ahead = line.trying + earlier(elsewhere);
+            let gone_elsewhere = earlier(&before.elsewhere).saturating_sub(earlier(elsewhere));
+            let gone = if ahead == 0 { 0 } else { ended_here + gone_elsewhere };
+            if items <= ahead + gone {
+                is_passed_over = line.trying + ended_here < items && line.trying < line.waiting.len();
+                if ahead < items {
+                    // Those who have gone may have left an item.
+                    line.recheck.notify_one();
+                }
                 break;
             }
             if let Entry::Vacant(turn) = turns.entry(*number) {
@@ -258,6 +289,7 @@ impl BlockedClientTable {
         let awaited = self.turns.remove(&number);
         if let Some(line) = awaited.and_then(|awaited| self.key_queues.get_mut(&awaited)) {
             line.trying -= 1;
+            line.turns_ended += 1;
             line.recheck.notify_one();
         }
     }
@@ -309,6 +341,7 @@ impl QueuePlace {
                     waiting: BTreeMap::new(),
                     is_passed_over: false,
                     trying: 0,
+                    turns_ended: 0,
                     starting: BTreeSet::new(),
                     recheck,
                     watch,
@@ -454,16 +487,31 @@ impl KeyWaiter for QueueWatcher<'_> {
             None => self.queues.urgent_checks.acquire().await.ok(),
             routine => routine,
         };
+        let mut before = self.queues.line_before_count(&self.awaited);
         let count = |consistency| count_available(&self.queues.node, &self.awaited, consistency);
         // The replica that has just applied a push to an empty key can count it, which spares a quorum check.
         let hint = if is_woken && self.last_count == Some(0) { count(HINT).await } else { None };
-        let items = if hint.is_some_and(|items| 0 < items) { hint } else { count(ReadConsistency::Linearizable).await };
+        let items = match hint {
+            // The replica may lag behind pops whose clients left before the count began.
+            Some(2..) if self.awaited.is_consumed() => {
+                self.check_requested.notify_one();
+                Some(1)
+            }
+            Some(1..) => hint,
+            Some(0) | None => count(ReadConsistency::Linearizable).await,
+        };
         // Yield to other tasks, even if the check did not wait.
         yield_now().await;
         drop(permit);
         let is_patient = self.passed_over_since.is_none_or(|since| since.elapsed() < PATIENCE);
-        let elsewhere = if is_patient { self.queues.arrivals_elsewhere(&self.awaited) } else { Vec::new() };
-        let is_passed_over = self.queues.wake_one_waiter_per_item(&self.awaited, items.unwrap_or(0), &elsewhere);
+        let elsewhere = if is_patient {
+            self.queues.arrivals_elsewhere(&self.awaited)
+        } else {
+            before.elsewhere.clear();
+            Vec::new()
+        };
+        let is_passed_over =
+            self.queues.wake_one_waiter_per_item(&self.awaited, items.unwrap_or(0), &elsewhere, &before);
         self.passed_over_since = is_passed_over.then(|| self.passed_over_since.unwrap_or_else(Instant::now));
         (self.has_checked, self.last_count) = (true, items);
         Ok(None)

@@ -51,6 +51,37 @@ fn clients_at_any_nodes_get_items_in_the_order_of_their_arrival() {
 }
 
 #[test]
+fn a_count_that_is_older_than_the_first_pop_lets_the_third_client_overtake_nobody() {
+    const MS: Duration = Duration::from_millis(1);
+    with_nodes(4, 1, async |nodes| {
+        let route = nodes.ports[0].node.status().first_shard_route().unwrap();
+        let replicas: Vec<_> = route.replicas.iter().map(|node| node.0 as usize - 1).collect();
+        let leader = nodes.leader(replicas[0]);
+        let followers: Vec<_> = replicas.iter().copied().filter(|at| *at != leader).collect();
+        let outsider = (0..4).find(|at| !replicas.contains(at)).unwrap();
+        nodes.network.set_latency(2 * MS, 2 * MS);
+        let delay =
+            |to: usize, ms: u32| nodes.network.set_link_delay(&format!("m{leader}"), &format!("m{to}"), ms * MS);
+        // The third client's replica lags. Or its node has none and polls, so the push comes at each phase of that.
+        for (second_at, third_at, phases) in [(outsider, followers[1], 1_u32), (followers[1], outsider, 15)] {
+            delay(second_at, 100);
+            delay(third_at, 30);
+            for phase in 0..phases {
+                let mut first = nodes.block(followers[0], "BLPOP q 0").await;
+                let mut second = nodes.block(second_at, "BLPOP q 0").await;
+                let third = nodes.block(third_at, "BLPOP q 0").await;
+                sleep(6 * phase * MS).await;
+                assert_eq!(nodes.ask(leader, "RPUSH q item1 item1").await, ":2");
+                expect_item(&mut first, 1).await;
+                expect_item(&mut second, 1).await;
+                drop(third);
+                sleep(4 * APART).await;
+            }
+        }
+    });
+}
+
+#[test]
 fn a_pop_behind_a_push_leaves_the_item_to_a_client_that_waits_at_another_node() {
     with_nodes(3, 1, async |nodes| {
         for (item, (waits_at, pushes_at)) in [(0, 1), (1, 2), (2, 0), (1, 1)].into_iter().enumerate() {
