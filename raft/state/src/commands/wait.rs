@@ -1,7 +1,7 @@
 //! What blocking commands (`BLPOP`, `XREAD` and similar) wait for.
 //!
 //! In the log these are ordinary pops and reads, which return at once, with nil if there is nothing. The serving node
-//! waits, and retries when a key has data. If another key then fails the call, it retries on that key only.
+//! waits, and retries when a key has data. If another key then fails the call, it retries without that key.
 
 use std::time::Duration;
 
@@ -137,23 +137,28 @@ impl RedisCall {
 
     /// Returns the same call restricted to `key`, one of the awaited keys.
     pub fn restrict_to_key(&self, key: &Bytes) -> Self {
-        let keys = XreadArgPositions::locate(&self.args).keys;
-        if CommandSpec::by_number(self.operation).is_some_and(|it| it.keys.after_streams)
-            && let Some(at) = keys.clone().find(|at| self.args[*at] == *key)
-        {
-            let one = [&self.args[at], &self.args[at + keys.len()]];
-            let args = self.args[..keys.start].iter().chain(one).cloned().collect();
-            return Self { args, ..*self };
+        self.restrict_to_keys(|other| other == key)
+    }
+
+    /// Returns the same call restricted to some of the awaited keys, which must be at least one.
+    pub fn restrict_to_keys(&self, is_kept: impl Fn(&Bytes) -> bool) -> Self {
+        let (operation, args) = (CommandSpec::by_number(self.operation), &self.args);
+        if operation.is_some_and(|it| it.keys.after_streams) {
+            let keys = XreadArgPositions::locate(args).keys;
+            let kept = keys.clone().filter(|at| is_kept(&args[*at]));
+            let places = (0..keys.start).chain(kept.clone()).chain(kept.map(|at| at + keys.len()));
+            return Self { args: places.map(|at| args[at].clone()).collect(), ..*self };
         }
-        let form =
-            CommandSpec::by_number(self.operation).and_then(BlockingArgLayout::for_command).map(|(form, _)| form);
-        let args = &self.args;
-        let args = match form {
-            Some(BlockingArgLayout::Keys) => [key].into_iter().chain(args.last()).cloned().collect(),
+        let kept = |keys: &[Bytes]| -> Vec<Bytes> { keys.iter().filter(|key| is_kept(key)).cloned().collect() };
+        let args = match operation.and_then(BlockingArgLayout::for_command).map(|(form, _)| form) {
+            Some(BlockingArgLayout::Keys) => {
+                kept(&args[..args.len() - 1]).into_iter().chain(args.last().cloned()).collect()
+            }
             Some(BlockingArgLayout::Counted) => {
-                let keys = self.keys().count();
-                let one = [args[0].clone(), Bytes::from_static(b"1"), key.clone()];
-                one.into_iter().chain(args[2 + keys..].iter().cloned()).collect()
+                let (keys, options) = args[2..].split_at(self.keys().count());
+                let keys = kept(keys);
+                let head = [args[0].clone(), Bytes::from(keys.len().to_string())];
+                head.into_iter().chain(keys).chain(options.iter().cloned()).collect()
             }
             Some(BlockingArgLayout::Move) | None => args.clone(),
         };
@@ -193,6 +198,17 @@ mod tests {
         assert_blocks_on("BLMPOP 1 3 a b c LEFT COUNT 3", "a b c", "LLEN", 1_000, one);
         assert_blocks_on("BZMPOP 0 1 b MIN", "b", "ZCARD", 0, "BZMPOP 0 1 b MIN");
         assert_eq!(parse_call("LPOP a").blocking_spec(), None);
+    }
+
+    #[test]
+    fn a_restricted_call_keeps_the_order_of_its_other_keys() {
+        for (whole, without_b) in [
+            ("BLPOP c b a 0", "BLPOP c a 0"),
+            ("BZMPOP 0 3 c b a MIN COUNT 2", "BZMPOP 0 2 c a MIN COUNT 2"),
+            ("XREAD BLOCK 0 STREAMS c b a 3 2 1", "XREAD BLOCK 0 STREAMS c a 3 1"),
+        ] {
+            assert_eq!(parse_call(whole).restrict_to_keys(|key| *key != "b"), parse_call(without_b));
+        }
     }
 
     #[test]

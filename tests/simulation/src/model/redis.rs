@@ -178,11 +178,20 @@ impl Translator<'_> {
                 self.add_call(store::call(call.db, "XGROUP", args), Fate::Unknown);
             }
         }
-        // `$` stands for the last entry at an earlier instant. After a wait, only the key that has ended it counts.
+        // `$` stands for the last entry at an earlier instant. After a wait, keys that fail the call do not count.
         if call.xinfo_calls_for_dollar_ids().is_empty() {
-            let alone = wait.keys.iter().map(|it| call.restrict_to_key(&it.key)).filter(|alone| *alone != call);
+            // A pop ends at one key, but a read may return any of its streams.
+            let mut parts: Vec<Vec<&Bytes>> = Vec::new();
+            for awaited in &wait.keys {
+                if call.name().starts_with('X') {
+                    let larger = parts.iter().map(|part| part.iter().copied().chain([&awaited.key]).collect());
+                    parts = larger.chain(parts.iter().cloned()).collect();
+                }
+                parts.push(vec![&awaited.key]);
+            }
+            let parts = parts.iter().map(|part| call.restrict_to_keys(|key| part.contains(&key)));
             let has_item = !matches!(fate, Fate::Answered(Value::Nil));
-            let calls = [call.clone()].into_iter().chain(alone.filter(|_| has_item));
+            let calls = [call.clone()].into_iter().chain(parts.filter(|part| has_item && *part != call));
             self.add_request(calls.map(|it| store::batch(vec![it], false)).collect(), self.guards(), fate.in_batch());
         }
     }

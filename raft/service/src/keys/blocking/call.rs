@@ -13,7 +13,7 @@
 //! certainly not applied is retried. So each item is delivered at most once; if a client never saw one, it was popped
 //! just before the client disconnected, or the client got `UNKNOWN`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,13 +177,17 @@ impl BlockingCall {
     /// Runs the call after `key` has got an item. Its other keys may have got some at the same instant.
     async fn try_pop_woken_by(&mut self, key: &Bytes) -> Result<Option<RedisReply>, RequestError> {
         // Within one shard the whole call costs no more, and keeps the client's turn if earlier ones empty this key.
-        let spares_shards = || {
-            self.takes_from_one_key() && self.wait.keys[0].key == *key && !self.probes_of_other_shards(key).is_empty()
-        };
+        let spares_shards =
+            || self.takes_from_one_key() && self.wait.keys[0].key == *key && !self.keys_of_other_shards(key).is_empty();
         let is_decisive = self.wait.keys.len() == 1 || spares_shards();
-        if !is_decisive && self.other_shards_answer(key).await {
-            let taken = self.try_pop(self.call.clone()).await;
-            // Another key may have changed its type, or be unavailable. That must not keep the client from this one.
+        if !is_decisive {
+            // Other keys may be unavailable, or have changed their type. That must not keep the client from the rest.
+            let mut skipped = self.keys_of_silent_shards(key).await;
+            let mut taken = self.try_pop(self.call_without(&skipped)).await;
+            if matches!(taken, Ok(Some(RedisReply::Failed(_)))) {
+                self.skip_failing_keys(key, &mut skipped).await;
+                taken = self.try_pop(self.call_without(&skipped)).await;
+            }
             if !matches!(taken, Ok(Some(RedisReply::Failed(_))) | Err(RequestError::NotApplied(_))) {
                 return taken;
             }
@@ -191,22 +195,53 @@ impl BlockingCall {
         self.try_pop(self.call.restrict_to_key(key)).await
     }
 
-    /// Whether the call's shards besides that of `key` answer soon. Unlike a pop, a read can give up early without
-    /// losing an item.
-    async fn other_shards_answer(&self, key: &[u8]) -> bool {
-        let deadline = Instant::now() + self.queues.timeout / OTHER_SHARDS_TIMEOUT_DIVISOR;
-        let reads = self.probes_of_other_shards(key).into_iter();
-        let reads = reads.map(|probes| run_probes(&self.queues.node, probes, ReadConsistency::Linearizable, deadline));
-        join_all(reads).await.iter().all(Result::is_ok)
+    fn call_without(&self, skipped: &BTreeSet<Bytes>) -> RedisCall {
+        self.call.restrict_to_keys(|key| !skipped.contains(key))
     }
 
-    /// Returns a batch of one probe for each of the call's shards besides that of `key`.
-    fn probes_of_other_shards(&self, key: &[u8]) -> Vec<Vec<RedisCall>> {
+    /// Returns the call's keys in those shards besides that of `key` which do not answer soon. Unlike a pop, a read can
+    /// give up early without losing an item.
+    async fn keys_of_silent_shards(&self, key: &[u8]) -> BTreeSet<Bytes> {
+        let (node, deadline) = (&self.queues.node, self.deadline_for_other_keys());
+        let (shards, mut reads) = (self.keys_of_other_shards(key), Vec::new());
+        for keys in &shards {
+            reads.push(run_probes(node, vec![keys[0].probe.clone()], ReadConsistency::Linearizable, deadline));
+        }
+        let answers = join_all(reads).await;
+        let silent = shards.into_iter().zip(answers).filter(|(_, answer)| answer.is_err());
+        silent.flat_map(|(keys, _)| keys).map(|it| it.key.clone()).collect()
+    }
+
+    /// Adds to `skipped` the keys besides `key` that fail the call, as far as they can be read soon.
+    async fn skip_failing_keys(&self, key: &Bytes, skipped: &mut BTreeSet<Bytes>) {
+        let (node, deadline) = (&self.queues.node, self.deadline_for_other_keys());
+        let others: Vec<_> = self.wait.keys.iter().filter(|it| it.key != *key && !skipped.contains(&it.key)).collect();
+        let mut done = 0;
+        while done < others.len() {
+            let probes = others[done..].iter().take(limits::BATCH_CALLS_MAX).map(|it| it.probe.clone()).collect();
+            let Ok(replies) = run_probes(node, probes, ReadConsistency::Linearizable, deadline).await else { return };
+            for reply in replies {
+                if reply.failure().is_some() && !reply.is_too_large() {
+                    skipped.insert(others[done].key.clone());
+                }
+                done += 1;
+            }
+        }
+    }
+
+    fn deadline_for_other_keys(&self) -> Instant {
+        Instant::now() + self.queues.timeout / OTHER_SHARDS_TIMEOUT_DIVISOR
+    }
+
+    /// Returns the call's keys in each of its shards besides that of `key`.
+    fn keys_of_other_shards(&self, key: &[u8]) -> Vec<Vec<&AwaitedKey>> {
         let shard_of = self.node.commands().slot_to_shard_fn();
-        let mut probes: BTreeMap<_, _> =
-            self.wait.keys.iter().map(|it| (shard_of(Slot::for_key_bytes(&it.key)), &it.probe)).collect();
-        probes.remove(&shard_of(Slot::for_key_bytes(key)));
-        probes.into_values().map(|probe| vec![probe.clone()]).collect()
+        let mut shards = BTreeMap::<_, Vec<_>>::new();
+        for awaited in &self.wait.keys {
+            shards.entry(shard_of(Slot::for_key_bytes(&awaited.key))).or_default().push(awaited);
+        }
+        shards.remove(&shard_of(Slot::for_key_bytes(key)));
+        shards.into_values().collect()
     }
 
     /// Whether the call ends at its first key that has an item, unlike a read of streams.

@@ -138,6 +138,13 @@ fn a_woken_client_does_not_wait_out_the_unavailable_shard_of_another_key() {
         let at = survivors(&kept)[0];
         let mut worker = RespTestClient::connect(&nodes.ports[at]);
         worker.send(format!("BLPOP lost {kept} 0\r\n")).await;
+        let mut choosers = Vec::new();
+        for numbers in [[1, 2], [4, 3]] {
+            let keys = numbers.map(|number| format!("{{{kept}}}{number}"));
+            let mut chooser = RespTestClient::connect(&nodes.ports[at]);
+            chooser.send(format!("BLPOP lost {} 0\r\n", keys.join(" "))).await;
+            choosers.push((chooser, keys));
+        }
         sleep(Duration::from_secs(1)).await;
         for host in &down {
             nodes.cut_off(*host);
@@ -147,6 +154,12 @@ fn a_woken_client_does_not_wait_out_the_unavailable_shard_of_another_key() {
         let pushed = Instant::now();
         worker.expect_bytes(b"*2\r\n").await;
         assert!(pushed.elapsed() < Duration::from_secs(2), "{:?}", pushed.elapsed());
+
+        // The keys that are available keep their priority, whichever of them wakes the client.
+        for (mut worker, [high, low]) in choosers {
+            nodes.ask(at, &format!("MULTI\r\nRPUSH {high} high\r\nRPUSH {low} low\r\nEXEC")).await;
+            worker.expect_bytes(&steadfast_testkit::resp::encode_command(&[high.as_str(), "high"])).await;
+        }
     });
 }
 

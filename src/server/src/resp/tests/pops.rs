@@ -328,6 +328,19 @@ fn a_woken_client_considers_all_its_keys() {
 }
 
 #[test]
+fn a_key_of_the_wrong_type_leaves_the_priority_of_the_others() {
+    with_port(2, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        for (high, low) in [("{a}1", "{a}2"), ("{a}2", "{a}1"), ("a", "b"), ("b", "a")] {
+            let mut worker = connect_blocked(&port, &format!("BLPOP {{a}}x {high} {low} 0")).await;
+            client.run_inline(&format!("MULTI\r\nSET {{a}}x text\r\nRPUSH {high} 1\r\nRPUSH {low} 2\r\nEXEC")).await;
+            worker.expect_bytes(&array_reply(&[high, "1"])).await;
+            assert_eq!(client.run_inline(&format!("DEL {{a}}x {low}")).await, ":2");
+        }
+    });
+}
+
+#[test]
 fn waiting_for_a_key_is_no_miss() {
     with_nodes(3, 1, async |nodes| {
         for at in 0..3 {
