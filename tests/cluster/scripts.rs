@@ -74,12 +74,13 @@ fn script_kill_after_a_change_of_leader_ends_the_script_for_good() {
 
 #[test]
 #[ignore = "slow"]
-fn killed_script_in_a_pipeline_does_not_run_again() {
+fn killed_script_in_a_pipeline_fails_alone_and_does_not_run_again() {
     let (cluster, [mut caller, mut other]) = cluster_led_by(2);
-    caller.send(&format!("INCR a\r\n{}INCR a\r\n", endless_script("1 a")));
+    let quick = "EVAL \"return redis.call('INCR', KEYS[1])\" 1 a\r\n";
+    caller.send(&format!("INCR a\r\n{quick}{}{quick}INCR a\r\n", endless_script("1 a")));
     wait_for_full_trial(&cluster, "1 a");
     assert_eq!(other.run_command("SCRIPT KILL"), "OK");
-    assert_eq!([(); 3].map(|()| caller.read_reply()), ["1", KILLED, "2"]);
+    assert_eq!([(); 5].map(|()| caller.read_reply()), ["1", "2", KILLED, "3", "4"]);
 }
 
 #[test]

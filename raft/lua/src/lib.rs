@@ -40,7 +40,7 @@ use steadfast_state::context::SeededRng;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::limit;
-use steadfast_state::limit::{NEEDS_FULL_RUN, NO_SCRIPT};
+use steadfast_state::limit::{KILLED, NEEDS_FULL_RUN, NO_SCRIPT};
 
 pub use self::time::{CpuTimeBudget, ScriptInterrupt};
 
@@ -80,10 +80,6 @@ const KEPT_BYTES_MAX: usize = 16 << 20;
 const GARBAGE_BYTES_MAX: usize = 1 << 20;
 /// The seed of `math.random` while a library's code runs.
 const LOAD_SEED: u64 = 0;
-
-/// The failure of a script that `SCRIPT KILL` has ended.
-pub const KILLED: Failure =
-    Failure::from_static(FailureKind::ScriptTimeout, "the script was ended by SCRIPT KILL; nothing was changed");
 
 thread_local! {
     static INTERPRETER: RefCell<Option<LuaInterpreter>> = const { RefCell::new(None) };

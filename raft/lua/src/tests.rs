@@ -1,10 +1,10 @@
 use proptest::prelude::*;
 use steadfast_codec::limits;
-use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch};
+use steadfast_codec::types::{LogTime, ReleaseVersion, Slot, SlotMapEpoch};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::call::{RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
-use steadfast_state::entry::reply::LogCommandResult;
+use steadfast_state::entry::reply::{LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::ShardStateMachine;
@@ -558,6 +558,22 @@ fn script_over_the_brief_time_limit_rolls_back_its_batch() {
     let tried = ScriptTimeLimit::AfterTrial(vec![(1, timeout_error(ScriptLimits::V0_3))]);
     assert_eq!(apply_on_both_replicas(&mut state, batch(tried)), RedisReply::Integer(1));
     assert_eq!(state.key_count(), 1);
+}
+
+#[test]
+fn undone_batch_names_its_killed_script_once_all_nodes_understand_that() {
+    for (release, expected) in [(ReleaseVersion::V0_5, KILLED), (ReleaseVersion::V0_6, limit::killed_at(1))] {
+        let LogCommand::Write(mut batch) = eval_command("return 1", &["0"]) else { unreachable!("scripts are calls") };
+        batch.commands.push(batch.commands[0].clone());
+        let options = batch.batch_options_mut().unwrap();
+        (options.release, options.is_transaction) = (release, true);
+        let killed = LogCommand::Write(batch.with_script_time(ScriptTimeLimit::AfterTrial(vec![(1, KILLED)])));
+        let entry =
+            TimestampedLogCommands { stamp: LogTime(2_000), expired_max: 0, eviction: None, commands: vec![killed] };
+        let outcome =
+            state_with_all_slots().expand_scripts_into_writes(entry, &mut run_script).script_replies.remove(0);
+        assert_eq!(outcome.unwrap().write_result(), Some(&WriteResult::Undone(expected)));
+    }
 }
 
 /// A node of 0.2 could not decode them.

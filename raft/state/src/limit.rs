@@ -35,6 +35,15 @@ pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Ple
 /// A payload of `RESTORE` has an item that is too large, or is malformed.
 pub(crate) const BAD_RESTORE_PAYLOAD: Failure = Failure::from_static(FailureKind::Limit, "Bad data format");
 
+/// The failure of a script that `SCRIPT KILL` has ended.
+pub const KILLED: Failure =
+    Failure::from_static(FailureKind::ScriptTimeout, "the script was ended by SCRIPT KILL; nothing was changed");
+
+/// Returns the failure of a batch of several scripts, of which `SCRIPT KILL` has ended the call at `position`.
+pub fn killed_at(position: usize) -> Failure {
+    KILLED.with_suffix(&format!(" (the script was command {})", position + 1))
+}
+
 impl RedisReply {
     /// Whether a command changed nothing, because its reply would have exceeded the limit.
     pub fn is_too_large(&self) -> bool {

@@ -103,6 +103,15 @@ impl WriteRequest {
             && self.calls().all(only_reads)
     }
 
+    /// Returns the failure of a batch that the call at `position` has undone by `why`. A kill names the script if there
+    /// are several, so that a pipeline can send the others again. Nodes before 0.6 would send that one again too.
+    pub fn undone_at(&self, position: usize, why: &Failure) -> Failure {
+        let names_script = *why == limit::KILLED
+            && self.batch_options().is_some_and(|options| ReleaseVersion::V0_6 <= options.release)
+            && 1 < self.calls().filter(|call| call.as_script().is_some()).count();
+        if names_script { limit::killed_at(position) } else { why.clone() }
+    }
+
     pub(crate) fn fence_holds(&self, keyspace: &Keyspace) -> bool {
         self.modifiers().fence.as_ref().is_none_or(|fence| keyspace.sessions.check_fence(fence).is_ok())
     }

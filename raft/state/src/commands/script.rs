@@ -719,7 +719,7 @@ impl ScriptScratchKeyspace {
                     return Err(NEEDS_FULL_RUN);
                 }
                 if let Some(why) = options.undoing_failure(&output, batch.commands.len()) {
-                    return Err(why.clone());
+                    return Err(batch.undone_at(at, why));
                 }
                 room = room.saturating_sub(output.approx_bytes());
                 let output = stage.attach_reads(output);

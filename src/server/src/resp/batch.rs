@@ -13,7 +13,6 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
-use steadfast_lua::KILLED;
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::replica::response::WriteTimings;
 use steadfast_service::Node;
@@ -25,6 +24,7 @@ use steadfast_state::commands::prepared::{CallSummary, PreparedCall};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::failure::Failure;
+use steadfast_state::limit::{KILLED, killed_at};
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
@@ -51,7 +51,7 @@ pub(super) struct PipelinedCall {
     is_transaction: bool,
     /// If the call is a subcall of a [split](super::split) command, the position of the first subcall.
     pub(super) split_from: Option<usize>,
-    /// Whether `SCRIPT KILL` has undone a batch that held this script. It then fails, and does not run again.
+    /// Whether `SCRIPT KILL` has ended this script, which undid its batch. It then fails, and does not run again.
     pub(super) is_killed: bool,
 }
 
@@ -373,7 +373,7 @@ impl ShardBatch {
             Ok(Err(why)) if lent.iter().any(|it| it.as_script().is_some()) => {
                 let mut first = 0;
                 for command in &mut self.commands {
-                    command.is_killed = why == KILLED && lent[first].as_script().is_some();
+                    command.is_killed = lent[first].as_script().is_some() && (why == KILLED || why == killed_at(first));
                     first += 1 + command.overflow.len();
                 }
                 ShardBatchOutcome::TooLarge(1)
