@@ -1,6 +1,6 @@
 //! What ends a script that runs for too long.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -42,29 +42,33 @@ impl CpuTimeBudget {
 /// Ends scripts before their CPU time is spent.
 #[derive(Debug, Default)]
 pub struct ScriptInterrupt {
-    is_killed: AtomicBool,
-    is_expired: AtomicBool,
+    /// Only the first counts, so a kill that has been confirmed is what the scripts report.
+    cause: OnceLock<InterruptCause>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum InterruptCause {
+    Killed,
+    Expired,
 }
 
 impl ScriptInterrupt {
     /// Ends the scripts as `SCRIPT KILL` does. Returns false, and does nothing, if they have expired.
     pub fn kill(&self) -> bool {
-        let is_running = !self.is_expired.load(Relaxed);
-        self.is_killed.fetch_or(is_running, Relaxed);
-        is_running
+        *self.cause.get_or_init(|| InterruptCause::Killed) == InterruptCause::Killed
     }
 
     /// Ends the scripts as if their time were up.
     pub fn expire(&self) {
-        self.is_expired.store(true, Relaxed);
+        self.cause.get_or_init(|| InterruptCause::Expired);
     }
 
     pub fn is_raised(&self) -> bool {
-        self.is_killed() || self.is_expired.load(Relaxed)
+        self.cause.get().is_some()
     }
 
-    pub(crate) fn is_killed(&self) -> bool {
-        self.is_killed.load(Relaxed)
+    pub fn is_killed(&self) -> bool {
+        self.cause.get() == Some(&InterruptCause::Killed)
     }
 }
 

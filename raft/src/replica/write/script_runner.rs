@@ -1,7 +1,7 @@
 //! Runs a node's scripts within its limits, and decides what follows the trial of a slow one (decision 29).
 //!
 //! ```text
-//!   brief run, while writes wait --> trial on a copy --+--> read-only: its result is the answer
+//!   brief run, while writes wait --> trial on a copy --+--> read-only or killed: its result is the answer
 //!                                                      +--> it ended: runs again, while writes wait
 //!                                                      +--> too slow for the request's deadline: the sender extends that
 //! ```
@@ -21,6 +21,7 @@ use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::limit::KILLED;
 use tokio::time::{Instant, sleep};
 
 use super::headroom::MemoryHeadroom;
@@ -152,7 +153,8 @@ impl TrialControl {
     /// Waits for a trial. A short one ends by the wall clock, as its request does, however little CPU time it has had.
     ///
     /// `None`: this node was `deposed`, which ends the trial too. The request goes to the next leader, and a
-    /// `SCRIPT KILL` that hit the trial here would report a script as ended that is about to run there.
+    /// `SCRIPT KILL` that hit the trial here would report a script as ended that is about to run there. A trial
+    /// that was killed before has its result.
     pub(crate) async fn supervise<T>(
         self,
         trial: impl Future<Output = T>,
@@ -166,7 +168,7 @@ impl TrialControl {
             () = sleep(self.short_time.unwrap_or_default()), if self.short_time.is_some() => {}
         }
         self.interrupt.expire();
-        Some(trial.await).filter(|_| is_leader)
+        Some(trial.await).filter(|_| is_leader || self.interrupt.is_killed())
     }
 }
 
@@ -175,9 +177,24 @@ pub(crate) fn can_answer_by_trial(batch: &WriteRequest) -> bool {
     batch.can_run_on_views() && batch.batch_options().is_some_and(|options| options.release.has(Feature::SlowScripts))
 }
 
+/// Returns the answer to a batch of which a kill in its trial has left nothing to do. It needs no entry: if that failed
+/// to commit, the next leader would run the script again.
+fn answer_if_killed(batch: &WriteRequest, result: &WriteResult) -> Option<WriteResult> {
+    let options = batch.batch_options().filter(|options| options.release.has(Feature::SlowScripts))?;
+    let position = result.call_replies().position(|output| output.failure().is_some_and(|why| *why == KILLED))?;
+    if options.is_transaction {
+        Some(WriteResult::Undone(batch.undone_at(position, &KILLED)))
+    } else {
+        (result.results().len() == 1).then(|| result.clone())
+    }
+}
+
 impl TrialVerdict {
     /// Judges the trial of `batch`. It has no `result` if the shard's state refused the batch.
     pub(crate) fn of(batch: &WriteRequest, result: Option<WriteResult>) -> Self {
+        if let Some(answer) = result.as_ref().and_then(|result| answer_if_killed(batch, result)) {
+            return Self::Answer(answer);
+        }
         match result {
             Some(result) if result.was_undone_by(FailureKind::Slow) => Self::Answer(result),
             Some(result) if can_answer_by_trial(batch) && !result.was_undone_by(FailureKind::Locked) => {
@@ -197,7 +214,12 @@ impl TrialVerdict {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
+    use std::future::{pending, ready};
+
+    use steadfast_state::commands::CommandSpec;
+    use steadfast_state::entry::call::RedisCall;
+    use steadfast_state::entry::reply::KeyCommandResult;
+    use steadfast_state::entry::request::BatchExecutionContext;
 
     use super::*;
 
@@ -226,5 +248,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn trial_ends_without_a_result_when_its_leader_is_deposed() {
         assert_eq!(starve(None, sleep(2 * SECOND)).await, (None, 2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn killed_trial_keeps_its_result_when_its_leader_is_deposed() {
+        let control = TrialControl { short_time: None, interrupt: Arc::default() };
+        assert!(control.interrupt.kill());
+        assert_eq!(control.supervise(sleep(SECOND), ready(())).await, Some(()));
+    }
+
+    #[test]
+    fn killed_script_is_answered_without_an_entry() {
+        let (eval, _) = CommandSpec::by_name(b"EVAL").unwrap();
+        let killed = WriteResult::executed([KeyCommandResult::Output(KILLED.into())]);
+        for (is_transaction, expected) in [(false, killed.clone()), (true, WriteResult::Undone(KILLED))] {
+            let call = RedisCall::new(eval, vec!["while true do end".into(), "0".into()]);
+            let options =
+                BatchExecutionContext { release: ReleaseVersion::LATEST, is_transaction, ..Default::default() };
+            let verdict = TrialVerdict::of(&WriteRequest::batch(Vec::new(), [call], options), Some(killed.clone()));
+            assert!(matches!(&verdict, TrialVerdict::Answer(answer) if *answer == expected), "{verdict:?}");
+        }
     }
 }
