@@ -177,7 +177,7 @@ impl ImportSource {
         let lines = self.spans.first().map_or(lines, |(span, _)| lines.min(span.start));
         let place =
             if let ImportFormatReader::Server(server) = &mut self.input { server.resume_position(lines) } else { None };
-        place.map_or((lines, None), |(lines, place)| (lines, Some(place)))
+        (lines, place)
     }
 
     /// Returns the Redis key of which the cluster has stored a part, if everything up to `lines` is imported.

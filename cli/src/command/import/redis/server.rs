@@ -3,7 +3,8 @@
 //! Nothing is written. A key's value and TTL are read in one transaction, so they are consistent.
 //! Values are measured before they are fetched, which bounds memory on both sides.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 
 use indicatif::ProgressBar;
@@ -66,6 +67,10 @@ pub(crate) struct RedisServerScanner {
     skipped: SkippedImportKeys,
     /// Pages not fully imported yet: the last line before each, and its position.
     pages: VecDeque<(u64, RedisScanPosition)>,
+    /// The keys that were returned of those pages: the last line of each, and its hash.
+    returned: Vec<(u64, u64)>,
+    /// The hashes of keys that the scan meets again, although the interrupted import has stored them.
+    imported: BTreeSet<u64>,
 }
 
 /// A scan position from which an import can resume.
@@ -77,6 +82,9 @@ pub(crate) struct RedisScanPosition {
     cursor: String,
     /// What was left out before this position.
     left: SkippedImportKeys,
+    /// The hashes of the keys after this position that are imported: a cursor cannot point into a page.
+    #[serde(default)]
+    imported: BTreeSet<u64>,
 }
 
 impl RedisScanPosition {
@@ -119,6 +127,8 @@ impl RedisServerScanner {
             entries: VecDeque::new(),
             skipped: SkippedImportKeys::default(),
             pages: VecDeque::new(),
+            returned: Vec::new(),
+            imported: BTreeSet::new(),
         };
         let key_counts = info.lines().filter_map(parse_keyspace_info_line).collect();
         server.choose_databases(address.database, told("run_id:").map(|_| key_counts)).map_err(failed)?;
@@ -159,7 +169,8 @@ impl RedisServerScanner {
     /// Returns where the next `SCAN` begins.
     pub(crate) fn start_position(&self) -> RedisScanPosition {
         let (database, cursor) = (self.databases.front().copied().unwrap_or(0), self.cursor.clone());
-        RedisScanPosition { run: self.run_id.clone(), database, cursor, left: self.skipped.clone() }
+        let (left, imported) = (self.skipped.clone(), self.imported.clone());
+        RedisScanPosition { run: self.run_id.clone(), database, cursor, left, imported }
     }
 
     /// Resumes from a position, showing progress on `bar`.
@@ -170,6 +181,7 @@ impl RedisServerScanner {
             self.cursor = place.cursor;
         }
         self.skipped = place.left;
+        self.imported = place.imported;
         self.bar = bar;
     }
 
@@ -201,13 +213,15 @@ impl RedisServerScanner {
         &self.skipped
     }
 
-    /// Returns the position to resume from once everything up to this line is imported, and the
-    /// last line before that position.
-    pub(crate) fn resume_position(&mut self, lines: u64) -> Option<(u64, RedisScanPosition)> {
+    /// Returns the position to resume from once everything up to this line is imported.
+    pub(crate) fn resume_position(&mut self, lines: u64) -> Option<RedisScanPosition> {
         while self.pages.get(1).is_some_and(|(before, _)| *before <= lines) {
             self.pages.pop_front();
         }
-        self.pages.front().cloned()
+        let (before, mut place) = self.pages.front().cloned()?;
+        self.returned.retain(|(last, _)| before < *last);
+        place.imported.extend(self.returned.iter().filter(|(last, _)| *last <= lines).map(|(_, hash)| *hash));
+        Some(place)
     }
 
     /// Returns the next key that is not skipped, as lines in the export format. `lines` lines came before them.
@@ -215,8 +229,12 @@ impl RedisServerScanner {
         loop {
             if let Some(entry) = self.entries.pop_front() {
                 self.bar.inc(1);
-                if let Some(lines) = entry.into_lines(self.target_database, &mut self.skipped) {
-                    return Ok(Some(lines));
+                let hash = hash_key(self.target_database, &entry.name.head);
+                if let Some(key_lines) = entry.into_lines(self.target_database, &mut self.skipped)
+                    && !self.imported.contains(&hash)
+                {
+                    self.returned.push((lines + key_lines.len() as u64, hash));
+                    return Ok(Some(key_lines));
                 }
             } else if !self.unread_keys.is_empty() {
                 self.fetch_next_values().map_err(|error| server_io_error(&self.name, &error))?;
@@ -380,6 +398,11 @@ fn auth_and_select_database(connection: &mut RedisSourceConnection, address: &Re
     }
     let advice = "--from redis://USER:PASSWORD@HOST:PORT/DATABASE, or set REDISCLI_AUTH";
     refusal.map_or(Ok(()), |said| Err(CliError::usage(format!("{} refuses this: {said}", address.name), advice)))
+}
+
+/// Returns a hash that is the same in each run of this program.
+fn hash_key(database: u64, name: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((database, name))
 }
 
 /// Reads a line such as `db3:keys=5,expires=0`.

@@ -318,13 +318,29 @@ fn import_from_live_redis_reads_each_database_and_resumes_in_one() {
     let mut server = RedisServerScanner::connect(&url).unwrap();
     assert_eq!(scan_all_lines(&mut server, 0), lines);
     assert_eq!(server.fetch_libraries().unwrap().codes, [b"code"]);
-    let (before, place) = server.resume_position(1).unwrap();
+    let place = server.resume_position(1).unwrap();
     drop(server);
     let mut resumed = RedisServerScanner::connect(&url).unwrap();
     resumed.resume_from(place, ProgressBar::hidden());
-    assert_eq!(scan_all_lines(&mut resumed, before), lines[1..]);
+    assert_eq!(scan_all_lines(&mut resumed, 1), lines[1..]);
     drop(resumed);
     assert_eq!(scan_all_lines(&mut RedisServerScanner::connect(&format!("{url}/5")).unwrap(), 0), lines[..1]);
+    serving.join().unwrap();
+}
+
+#[test]
+fn import_from_live_redis_that_resumes_within_a_page_repeats_no_key() {
+    let keys = ["a", "b", "c", "d"].map(|name| (name, "string", b"1".to_vec(), -1));
+    let (url, serving) = spawn_mock_redis(keys.to_vec(), true, 5);
+    let mut place = None;
+    // Each run reads all that is left, and is interrupted once one more line is imported.
+    for imported in 0..=4 {
+        let mut server = RedisServerScanner::connect(&url).unwrap();
+        let from = place.unwrap_or_else(|| server.start_position());
+        server.resume_from(from, ProgressBar::hidden());
+        assert_eq!(scan_all_lines(&mut server, imported).len() as u64, 4 - imported);
+        place = server.resume_position(imported + 1);
+    }
     serving.join().unwrap();
 }
 
@@ -461,7 +477,7 @@ fn import_from_live_redis_scans_in_pages_and_resumes_from_one() {
     assert_eq!(said.lines().collect::<Vec<_>>(), expected);
 
     // The first line is imported, and the second one perhaps.
-    let (before, place) = server.resume_position(1).expect("it has begun");
+    let place = server.resume_position(1).expect("it has begun");
     let kept = serde_json::to_string(&place).expect("strings");
     drop(server);
     let place: RedisScanPosition = serde_json::from_str(&kept).expect("it was kept");
@@ -471,8 +487,7 @@ fn import_from_live_redis_scans_in_pages_and_resumes_from_one() {
             && !again.start_position().has_same_server_run_id(&RedisScanPosition::default())
     );
     again.resume_from(place, ProgressBar::hidden());
-    assert_eq!(before, 1);
-    assert!(scan_all_lines(&mut again, before) == read[1..]);
+    assert!(scan_all_lines(&mut again, 1) == read[1..]);
     assert!(*again.skipped_keys() == left, "all that was left out is known again, once");
     drop(again);
     serving.join().expect("it was asked nothing else");
