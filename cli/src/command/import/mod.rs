@@ -35,6 +35,7 @@ mod json_keys;
 mod limits;
 mod lists;
 mod memcached;
+mod merge;
 pub(super) mod redis;
 mod socket;
 pub(super) mod source;
@@ -178,6 +179,7 @@ impl ImportCliArgs {
         quiet: bool,
     ) -> Result<CliCommandResult, CliError> {
         let mut server = RedisServerScanner::connect(url)?;
+        server.check_merges_no_keys(self.db)?;
         let now = ImportCheckpoint { place: Some(server.start_position()), ..self.first_checkpoint(client).await? };
         let keeper = ImportCheckpointFile::new(&checkpoint_name_for_server(&server.name), now);
         let ImportCheckpoint { lines, place, unfinished, .. } =
@@ -237,6 +239,7 @@ impl ImportCliArgs {
             return Err(CliError::usage(what, advice));
         }
         let mut source = ImportSource::new(bytes, name)?;
+        source.refuse_merged_keys(self.db);
         print_source_caveat(&source, quiet);
         self.send_remaining_lines(client, &mut source, &ProgressBar::hidden(), &ImportCheckpointFile::disabled()).await
     }
@@ -254,6 +257,7 @@ impl ImportCliArgs {
         bar.set_length(file_bytes);
         bar.set_prefix("checking  ");
         let mut source = ImportSource::new(bar.wrap_read(file.try_clone().map_err(unreadable)?), &name)?;
+        source.refuse_merged_keys(self.db);
         let checksum = validate_and_sum_lines(&mut source)?;
         if !source.is_export() {
             if let Some(why) = source.truncation_reason().filter(|_| !self.partial) {
@@ -388,14 +392,16 @@ fn checkpoint_and_wrap_error(
     }
 }
 
-/// Reads a whole file before anything is sent. Of an export it reads only the manifest, which has its time, so that a
+/// Reads a whole file before anything is sent. Of an export it sums only the manifest, which has its time, so that a
 /// line that the cluster refuses can be repaired.
 fn validate_and_sum_lines(source: &mut ImportSource) -> Result<u32, CliError> {
     let (mut line, mut checksum) = (Vec::new(), Crc::new());
     while source.append_next_line(&mut line)? {
-        checksum.update(&line);
+        if !source.is_export() || source.lines_read == 1 {
+            checksum.update(&line);
+        }
         line.clear();
-        if source.is_export() {
+        if source.is_export() && !source.may_merge_keys() {
             break;
         }
     }

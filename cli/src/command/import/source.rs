@@ -25,6 +25,7 @@ use super::csv_keys::CsvKeyReader;
 use super::error::{ImportParseError, LINE_BYTES_MAX, unusable_source_error};
 use super::json_keys::JsonRecordStreamReader;
 use super::memcached::server::{MemcachedServerReader, SkippedMemcachedKeys};
+use super::merge::MergedDatabases;
 use super::redis::libraries::SourceLibraries;
 use super::redis::rdb::RdbImportSource;
 use super::redis::server::{RedisScanPosition, RedisServerScanner};
@@ -60,6 +61,7 @@ pub(super) struct ImportSource {
     pub(super) passed_over_at: Option<u64>,
     /// The database that was exported, if it was only one.
     exported_db: Option<u8>,
+    merged: Option<MergedDatabases>,
 }
 
 /// A Redis key that takes several lines.
@@ -136,6 +138,7 @@ impl ImportSource {
             skipping: false,
             passed_over_at: None,
             exported_db: None,
+            merged: None,
         }
     }
 
@@ -194,6 +197,17 @@ impl ImportSource {
         let what =
             format!("the keys of {} return to database {from}, so none was imported into database {to}", self.name);
         Err(CliError::usage(what, "leave out --db, or take the field \"db\" out of all lines"))
+    }
+
+    /// Makes reading fail at a key that would replace one of another database, if database 0 goes to `db`.
+    pub(super) fn refuse_merged_keys(&mut self, db: Option<u8>) {
+        let has_databases = !matches!(self.input, ImportFormatReader::Csv(_));
+        self.merged = MergedDatabases::new(db.filter(|_| has_databases));
+    }
+
+    /// Whether a later line may be [refused](Self::refuse_merged_keys).
+    pub(super) fn may_merge_keys(&self) -> bool {
+        self.merged.is_some() && self.exported_db.is_none()
     }
 
     /// Leaves out the remaining lines of the current key, which the cluster has not stored.
@@ -260,6 +274,17 @@ impl ImportSource {
 
     /// Appends the next line to `part`. Returns whether there was one.
     pub(super) fn append_next_line(&mut self, part: &mut Vec<u8>) -> Result<bool, CliError> {
+        let begin = part.len();
+        let is_read = self.append_converted_line(part)?;
+        if self.may_merge_keys()
+            && let Some(merged) = &mut self.merged
+        {
+            merged.add_line(&part[begin..])?;
+        }
+        Ok(is_read)
+    }
+
+    fn append_converted_line(&mut self, part: &mut Vec<u8>) -> Result<bool, CliError> {
         let next = match &mut self.input {
             ImportFormatReader::Export(text) => {
                 let begin = part.len();

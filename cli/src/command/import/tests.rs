@@ -215,6 +215,20 @@ fn the_export_of_one_database_is_refused_for_another() {
 }
 
 #[test]
+fn a_file_is_refused_if_two_of_its_keys_would_become_one() {
+    let others = "{\"key\":\"b\",\"db\":2,\"value\":\"\"}\n{\"key64\":\"YQ\",\"db\":3,\"value\":\"\"}\n";
+    for head in ["", "{\"export\":{\"format\":1}}\n"] {
+        let checksum = |db| {
+            let mut source = source_from_bytes(format!("{head}{KEY}{KEY}{others}").as_bytes()).unwrap();
+            source.refuse_merged_keys(db);
+            validate_and_sum_lines(&mut source).map_err(|error| error.to_string())
+        };
+        assert!(checksum(Some(3)).is_err_and(|why| why.contains("the key a in databases 0 and 3")));
+        assert_eq!([0, 2].map(|db| checksum(Some(db)).unwrap()), [checksum(None).unwrap(); 2]);
+    }
+}
+
+#[test]
 fn csv_with_stray_quotes_or_byte_order_marks_is_refused() {
     assert_rejected("key,value\na,\"5\nb,2\nc,\"3\"\n", &["line 2", "closing quote"]);
     assert_rejected("key,value\r\na,1\r\nb,\"say \\\"hi\\\"\"\r\n", &["line 3", "closing quote"]);

@@ -23,6 +23,7 @@ use crate::api::bulk::Line;
 use crate::api::{DATABASES, LONG_KEY_BYTES_MAX};
 use crate::command::error::CliError;
 use crate::command::import::limits::TTL_MS_MAX;
+use crate::command::import::merge::MergedDatabases;
 use crate::output::skipped::SkippedImportKeys;
 
 /// The `COUNT` of each `SCAN`: small enough not to block the server.
@@ -166,6 +167,21 @@ impl RedisServerScanner {
         Ok(if let RedisReplyToken::Error(said) = self.connection.read_token()? { Err(said) } else { Ok(()) })
     }
 
+    /// Fails if a key would replace one of another database, given that database 0 goes to `db`.
+    pub(crate) fn check_merges_no_keys(&mut self, db: Option<u8>) -> Result<(), CliError> {
+        let db = db.filter(|db| !self.is_one_database && self.databases.contains(&u64::from(*db)));
+        let Some(mut merged) = MergedDatabases::new(db) else { return Ok(()) };
+        for db in [merged.db, 0] {
+            let mut cursor = Some("0".to_owned());
+            while let Some(from) = cursor {
+                let (names, next) = self.scan(db.into(), &from).map_err(|error| server_io_error(&self.name, &error))?;
+                names.iter().try_for_each(|name| merged.add(db, &name.head))?;
+                cursor = (next != "0").then_some(next);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns where the next `SCAN` begins.
     pub(crate) fn start_position(&self) -> RedisScanPosition {
         let (database, cursor) = (self.databases.front().copied().unwrap_or(0), self.cursor.clone());
@@ -250,12 +266,11 @@ impl RedisServerScanner {
         }
     }
 
-    /// Scans the next page, with the types and sizes of its values.
-    fn scan_page_and_queue_by_type(&mut self, place: &RedisScanPosition) -> io::Result<()> {
-        self.select(place.database)?.map_err(|said| io::Error::other(format!("it refuses SELECT: {said}")))?;
-        self.target_database = if self.is_one_database { 0 } else { place.database };
+    /// Selects a database, and returns a page of its keys with the next cursor.
+    fn scan(&mut self, database: u64, cursor: &str) -> io::Result<(Vec<StringHead>, String)> {
+        self.select(database)?.map_err(|said| io::Error::other(format!("it refuses SELECT: {said}")))?;
         let mut scan = Vec::new();
-        encode_command(&mut scan, &[b"SCAN", place.cursor.as_bytes(), b"COUNT", SCAN_COUNT]);
+        encode_command(&mut scan, &[b"SCAN", cursor.as_bytes(), b"COUNT", SCAN_COUNT]);
         self.connection.send(&scan)?;
         let reply = self.connection.read_token()?;
         if let RedisReplyToken::Error(said) = reply {
@@ -266,15 +281,26 @@ impl RedisServerScanner {
         else {
             return Err(unexpected_reply_error("SCAN"));
         };
-        self.cursor = String::from_utf8(next.head).map_err(io::Error::other)?;
+        let mut names = Vec::new();
+        for _ in 0..count {
+            let RedisReplyToken::String(name) = self.connection.read_token()? else {
+                return Err(unexpected_reply_error("SCAN"));
+            };
+            names.push(name);
+        }
+        Ok((names, String::from_utf8(next.head).map_err(io::Error::other)?))
+    }
+
+    /// Scans the next page, with the types and sizes of its values.
+    fn scan_page_and_queue_by_type(&mut self, place: &RedisScanPosition) -> io::Result<()> {
+        let (names, cursor) = self.scan(place.database, &place.cursor)?;
+        self.target_database = if self.is_one_database { 0 } else { place.database };
+        self.cursor = cursor;
         if self.cursor == "0" {
             self.databases.pop_front();
         }
         let (mut keys, mut questions) = (Vec::new(), Vec::new());
-        for _ in 0..count {
-            let RedisReplyToken::String(key) = self.connection.read_token()? else {
-                return Err(unexpected_reply_error("SCAN"));
-            };
+        for key in names {
             if (LONG_KEY_BYTES_MAX as u64) < key.len {
                 // Its name alone rules it out.
                 self.entries.push_back(skipped_key(key, RedisValue::Unimportable(String::new())));

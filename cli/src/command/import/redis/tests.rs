@@ -501,6 +501,15 @@ fn import_from_live_redis_scans_in_pages_and_resumes_from_one() {
 }
 
 #[test]
+fn import_from_live_redis_is_refused_if_two_keys_would_become_one() {
+    let (url, serving) = spawn_mock_redis(vec![("a", "string", b"1".to_vec(), -1)], true, 4);
+    let is_taken = |url: &str, db| RedisServerScanner::connect(url).unwrap().check_merges_no_keys(db).is_ok();
+    assert_eq!([None, Some(3), Some(5)].map(|db| is_taken(&url, db)), [true, true, false]);
+    assert!(is_taken(&format!("{url}/5"), Some(5)));
+    serving.join().unwrap();
+}
+
+#[test]
 fn import_from_a_replica_without_its_master_says_so() {
     let (url, serving) = spawn_mock_redis(Vec::new(), true, 1);
     let caveat = ImportSource::from_redis_server(RedisServerScanner::connect(&url).unwrap(), 0).source_caveat();
