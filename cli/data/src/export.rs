@@ -50,7 +50,9 @@ fn write_export(
     let done = cluster.visit_shards(|_, state| {
         let dbs = Database::all().filter(|it| db.is_none_or(|db| db == it.number()));
         let mut count = 0;
-        for stored in dbs.flat_map(|db| state.scan(db, prefix, b"")).filter_map(|(_, stored)| stored) {
+        let keys = dbs.flat_map(|db| state.scan(db, prefix, b"")).filter_map(|(_, stored)| stored);
+        // An import would make ephemeral keys permanent.
+        for stored in keys.filter(|it| it.owner().is_none()) {
             key_lines(stored, state.now()).try_for_each(|line| write_line(&mut out, &line))?;
             count += 1;
         }

@@ -35,7 +35,8 @@ Examples:
   steadfast export -f all.ndjson --consistency stale         works without a quorum
 
 Each page of 1000 keys is read separately, so an export is not a point-in-time snapshot, and it has
-no users or settings: for that, see `steadfast backup`. A complete file ends with the line {\"end\": ..}.
+no users, functions or settings: for that, see `steadfast backup`. It leaves out ephemeral keys.
+A complete file ends with the line {\"end\": ..}.
 
 With --data, reads the directories of a cluster's stopped nodes without modifying them.
 For each shard it exports the most up-to-date replica, up to the last

@@ -183,6 +183,8 @@ features! {
         WholeRecords,
         /// An import builds a collection under a staging key, also across its requests.
         StagedImports,
+        /// A scan can leave out ephemeral keys.
+        LastingKeyScans,
         /// The cluster map records backups, streams and standbys.
         Jobs,
         /// A cluster hands over to its standby, and backups carry what the map has gained since release 0.4.

@@ -54,7 +54,15 @@ fn read_request<Q>(query: Q) -> ReadRequest<Q> {
 
 fn scan_request(keys_max: u32, consistency: ReadConsistency) -> ShardKeyScanRequest {
     let (from, prefix) = (Bytes::from_static(b"a"), Bytes::new());
-    let scan = ScanRequest { db: Database::ZERO, from, prefix, keys_max, bytes_max: 5, with_values: true };
+    let scan = ScanRequest {
+        db: Database::ZERO,
+        from,
+        prefix,
+        keys_max,
+        bytes_max: 5,
+        with_values: true,
+        skips_ephemeral: false,
+    };
     ShardKeyScanRequest { shard: ShardId(3), scan, consistency }
 }
 
@@ -351,6 +359,7 @@ fn forwarded_scans_carry_their_database_and_long_bounds() {
     for len in [65_534, 65_535, 65_536] {
         let mut request = scan_request(1, ReadConsistency::Linearizable);
         (request.scan.db, request.scan.from) = (Database::new(15).unwrap(), vec![7; len].into());
+        request.scan.skips_ephemeral = len == 65_535;
         let Ok(ForwardedRequest::Scan(received)) = round_trip_request(&request) else { panic!("no scan of {len}") };
         assert!(received.scan == request.scan);
     }

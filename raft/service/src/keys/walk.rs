@@ -85,6 +85,7 @@ impl KeyWalk {
                     keys_max: u32::try_from(asked).expect("a page is small"),
                     bytes_max: u32::try_from(limits::SCAN_PAGE_BYTES_MAX).expect("a few MiB"),
                     with_values: false,
+                    skips_ephemeral: false,
                 };
                 let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
                 let read = || self.read_slots_of(shard, scan.clone(), deadline);

@@ -133,7 +133,15 @@ fn listing_fills_its_page_from_a_single_shard() {
         let mut from = Bytes::new();
         for expected in Vec::from_iter(all).chunks(100) {
             let (prefix, bytes_max) = (Bytes::new(), 1 << 20);
-            let scan = ScanRequest { db: Database::ZERO, from, prefix, keys_max: 100, bytes_max, with_values: false };
+            let scan = ScanRequest {
+                db: Database::ZERO,
+                from,
+                prefix,
+                keys_max: 100,
+                bytes_max,
+                with_values: false,
+                skips_ephemeral: false,
+            };
             let page = hosts[0].node.keys().list_keys(scan, ReadConsistency::Linearizable, &[], test_deadline()).await;
             let keys: Vec<_> = page.unwrap().keys.into_iter().map(|listed| listed.key).collect();
             assert_eq!(keys, expected);

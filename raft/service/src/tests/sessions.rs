@@ -272,7 +272,8 @@ fn reader_that_lists_on_from_its_last_sequential_key_misses_none() {
                 let (is_last, prefix) = (writers_left.get() == 0, Bytes::from("q/"));
                 let from = seen.last().map(|last| [&last[..], b"\0"].concat().into()).unwrap_or_default();
                 let (db, keys_max, bytes_max) = (Database::ZERO, 100, 1 << 20);
-                let scan = ScanRequest { db, from, prefix, keys_max, bytes_max, with_values: true };
+                let scan =
+                    ScanRequest { db, from, prefix, keys_max, bytes_max, with_values: true, skips_ephemeral: false };
                 let page = host.node.keys().list_keys(scan, ReadConsistency::Linearizable, &[], deadline()).await;
                 seen.extend(page.expect("the cluster serves").keys.into_iter().map(|listed| listed.key));
                 if is_last {

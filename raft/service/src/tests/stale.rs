@@ -143,6 +143,7 @@ fn partitioned_replica_knows_its_staleness_without_earlier_stale_reads() {
                     keys_max: 9,
                     bytes_max: 0,
                     with_values: false,
+                    skips_ephemeral: false,
                 };
                 machine.node().keys().list_keys(scan, consistency, &[], Instant::now() + PATIENCE).await
             };

@@ -31,6 +31,8 @@ pub struct ScanRequest {
     /// Bytes of keys and values past which no more are returned.
     pub bytes_max: u32,
     pub with_values: bool,
+    /// Whether the keys that a session owns are left out. Since 0.6.
+    pub skips_ephemeral: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,7 +145,7 @@ fn scan_page_unless_expiry_due(
             return due.map_or(Ok(to_scan_page(state, keys, upto, stamp)), Err);
         }
         upto = Some(key);
-        let Some(stored) = stored else { continue };
+        let Some(stored) = stored.filter(|it| !scan.skips_ephemeral || it.owner().is_none()) else { continue };
         let ended = stored.as_unpacked().and_then(|it| it.last_passed_deadline(stamp));
         let ends = stored.effective_deadline().into_iter().chain(ended);
         due = due.max(ends.filter(|end| state.now() < *end && *end <= stamp).max());
@@ -218,6 +220,7 @@ mod tests {
             keys_max,
             bytes_max,
             with_values: true,
+            skips_ephemeral: false,
         }
     }
 

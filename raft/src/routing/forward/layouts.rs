@@ -104,11 +104,15 @@ const CONTENT_COLLECTION: u8 = 2;
 
 layout!(struct ShardScanPage { covered_up_to: OptionalValueCodec(KeyNameCodec), applied, log_time, epoch, keys: LIST32 });
 
+/// A bit of the byte that has a scan's database.
+const SKIPS_EPHEMERAL: u8 = 0x80;
+
 impl Encode for ScanRequest {
     fn put(&self, out: &mut impl ByteSink) {
         KeyNameCodec.put(&self.from, out);
         KeyNameCodec.put(&self.prefix, out);
-        (self.keys_max, self.bytes_max, self.db.number() << 1 | u8::from(self.with_values)).put(out);
+        let flags = u8::from(self.with_values) | if self.skips_ephemeral { SKIPS_EPHEMERAL } else { 0 };
+        (self.keys_max, self.bytes_max, self.db.number() << 1 | flags).put(out);
     }
 }
 
@@ -116,8 +120,9 @@ impl Encode for ScanRequest {
 pub(in crate::routing) fn decode_scan_request(input: &mut impl ByteSource) -> Result<ScanRequest, DecodeError> {
     let (from, prefix) = (KeyNameCodec.get(input)?, KeyNameCodec.get(input)?);
     let (keys_max, bytes_max, flags): (_, _, u8) = input.read()?;
-    let db = Database::new(flags >> 1).ok_or(DecodeError::OutOfBounds { what: "database" })?;
-    let scan = ScanRequest { db, from, prefix, keys_max, bytes_max, with_values: flags & 1 != 0 };
+    let db = Database::new((flags & !SKIPS_EPHEMERAL) >> 1).ok_or(DecodeError::OutOfBounds { what: "database" })?;
+    let (with_values, skips_ephemeral) = (flags & 1 != 0, flags & SKIPS_EPHEMERAL != 0);
+    let scan = ScanRequest { db, from, prefix, keys_max, bytes_max, with_values, skips_ephemeral };
     let fits = |max: u32, bound: usize| usize::try_from(max).is_ok_and(|max| max <= bound);
     if !fits(scan.keys_max, limits::PAGE_KEYS_MAX) || !fits(scan.bytes_max, limits::SCAN_PAGE_BYTES_MAX) {
         return Err(DecodeError::OutOfBounds { what: "bound of a scan" });

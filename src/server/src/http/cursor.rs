@@ -103,6 +103,7 @@ impl KeyListCursor {
                 keys_max: u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number"),
                 bytes_max: u32::try_from(limits::SCAN_PAGE_BYTES_MAX).expect("a few MiB"),
                 with_values: false,
+                skips_ephemeral: false,
             };
             let page = node.keys().list_keys(scan, consistency, &[], deadline).await?;
             let mut positions = page.keys.iter().map(|listed| key_after(&listed.key));

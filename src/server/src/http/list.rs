@@ -146,7 +146,11 @@ fn parse_list_request(
     let most = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
     let with_values = query.parse_bool_param(QueryParam::Values)?;
     let keys_max = keys_max.unwrap_or(most);
-    Ok((ScanRequest { db, from: Bytes::new(), prefix, keys_max, bytes_max: 0, with_values }, cursor, timeout))
+    Ok((
+        ScanRequest { db, from: Bytes::new(), prefix, keys_max, bytes_max: 0, with_values, skips_ephemeral: false },
+        cursor,
+        timeout,
+    ))
 }
 
 /// Rejects a cross-shard request that disables forwarding.
@@ -229,7 +233,15 @@ mod tests {
 
     fn expected_scan(from: &'static [u8], prefix: &'static [u8]) -> ScanRequest {
         let (from, prefix) = (Bytes::from_static(from), Bytes::from_static(prefix));
-        ScanRequest { db: Database::ZERO, from, prefix, keys_max: 1_000, bytes_max: 0, with_values: false }
+        ScanRequest {
+            db: Database::ZERO,
+            from,
+            prefix,
+            keys_max: 1_000,
+            bytes_max: 0,
+            with_values: false,
+            skips_ephemeral: false,
+        }
     }
 
     #[test]

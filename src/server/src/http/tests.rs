@@ -39,6 +39,18 @@ fn every_route_about_keys_takes_a_database() {
 }
 
 #[test]
+fn an_export_leaves_out_ephemeral_keys_which_a_listing_shows() {
+    run_test_on_in_memory_http(2, async |connection| {
+        let session = connection.request_text("admin", "POST /v1/sessions?ttl=1h", "").await;
+        let session: Value = serde_json::from_str(&session).unwrap();
+        connection.request_text("admin", &format!("PUT /v1/kv/alive?session={}", session["id"]), "1").await;
+        connection.request_text("admin", "PUT /v1/kv/kept", "2").await;
+        assert_eq!(exported(connection, "", "key").await, [json!({ "key": "kept", "value": "2" })]);
+        assert_eq!(send(connection, "GET /v1/kv?values=true", Value::Null).await["items"][0]["key"], "alive");
+    });
+}
+
+#[test]
 fn exports_and_imports_carry_databases_long_keys_and_the_empty_key() {
     run_test_on_in_memory_http(2, async |connection| {
         let long = |end: &str| "k".repeat(65_535) + end;

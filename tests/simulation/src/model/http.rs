@@ -285,7 +285,11 @@ impl Translator<'_> {
         let keys: Vec<_> =
             items.iter().filter(|it| *it.get("more") == Value::Nil).map(|it| it.get("key").clone()).collect();
         if is_whole {
+            let first = self.operations.len();
             self.add_listing(self.db(), request.text("prefix").as_str(), &keys);
+            if request.route.0 == "export" {
+                self.exported.extend(first..self.operations.len());
+            }
         }
     }
 

@@ -52,6 +52,8 @@ pub(super) struct Translator<'a> {
     pub(super) scripts: BTreeMap<String, Bytes>,
     /// The keys that have ever been ephemeral.
     ephemeral: Footprint,
+    /// The operations that say whether an export has a key.
+    pub(super) exported: Vec<usize>,
 
     // Of the exchange at hand.
     pub(super) client: Arc<ClientProfile>,
@@ -85,9 +87,23 @@ pub(super) fn key(db: Database, name: &[u8]) -> Key {
 
 impl<'a> Translator<'a> {
     pub(super) fn new(rules: &'a Rules) -> Self {
-        let (operations, violations, connections, scripts, ephemeral, sent, first, text, end) = Default::default();
+        let (operations, violations, connections, scripts, ephemeral, exported, sent, first, text, end) =
+            Default::default();
         let client = ClientProfile::new("", &["http".to_owned()]);
-        Self { rules, operations, violations, connections, scripts, ephemeral, client, sent, first, text, end }
+        Self {
+            rules,
+            operations,
+            violations,
+            connections,
+            scripts,
+            ephemeral,
+            exported,
+            client,
+            sent,
+            first,
+            text,
+            end,
+        }
     }
 
     /// `restored` is the dump of the exchange's backup.
@@ -113,6 +129,13 @@ impl<'a> Translator<'a> {
         for operation in &mut self.operations {
             if let Action::Session { action: SessionAction::Close, .. } = operation.action {
                 operation.footprint |= self.ephemeral;
+            }
+        }
+        // An export also lacks a key while that is ephemeral.
+        for at in self.exported {
+            let operation = &mut self.operations[at];
+            if operation.footprint & self.ephemeral != 0 && operation.reply == Value::List(vec![Value::Int(0)]) {
+                operation.reply = Value::Any;
             }
         }
         (self.operations, self.violations)
