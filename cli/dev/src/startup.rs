@@ -7,8 +7,8 @@ use anyhow::{Context, anyhow, bail};
 use steadfast_cli::command::cluster::bootstrap::{DEFAULT_SHARDS_HINT, bootstrap};
 use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
 use steadfast_cli::exit::Exit;
-use steadfast_cli::launch::{ServerStartupWaitError, is_port_free, wait_until_ready};
-use steadfast_client::api::cluster::REPLICAS_DEFAULT;
+use steadfast_cli::launch::{ServerProcess, ServerStartupWaitError, is_port_free, wait_until_ready};
+use steadfast_client::api::cluster::{ADVANCING_WORK, REPLICAS_DEFAULT};
 use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal};
 use steadfast_client::curl::quoted;
 use steadfast_client::tls::{CA_ENV, Tls};
@@ -22,7 +22,10 @@ use super::node::{DevCredentials, DevNode};
 use super::proxy::ConsoleProxy;
 use super::terminal::program_name;
 
+/// How long a step of the start may take while no node is loading its data.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a step that waits asks whether one is.
+const LOADING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct DevCluster {
@@ -58,18 +61,35 @@ impl DevCluster {
         if all.is_empty() { None } else { Some(all.concat().trim_end().to_owned()) }
     }
 
-    async fn wait_until<T, E>(
-        &self,
-        deadline: Instant,
-        probe: impl AsyncFnMut() -> Result<T, E>,
-    ) -> Result<T, ServerStartupWaitError<E>> {
+    async fn wait_until<T, E>(&self, probe: impl AsyncFnMut() -> Result<T, E>) -> Result<T, ServerStartupWaitError<E>> {
         let processes: Vec<_> = self.nodes.iter().map(|node| &node.process).collect();
-        wait_until_ready(&processes, deadline - Instant::now(), probe).await
+        let is_loading = async || self.collect_report().await.nodes.iter().any(|it| it.state.contains(ADVANCING_WORK));
+        Box::pin(wait_while_loading(&processes, probe, is_loading)).await
     }
 
     fn startup_exit_error(&mut self) -> anyhow::Error {
         let exits = self.reap_and_describe_exits().unwrap_or_default();
         anyhow!("{exits}\nthe cluster did not start; all nodes are stopped")
+    }
+}
+
+/// Repeats `probe` until it succeeds, a process exits, or no node has been loading for [`STARTUP_TIMEOUT`].
+async fn wait_while_loading<T, E>(
+    processes: &[&ServerProcess],
+    mut probe: impl AsyncFnMut() -> Result<T, E>,
+    is_loading: impl AsyncFn() -> bool,
+) -> Result<T, ServerStartupWaitError<E>> {
+    let mut advanced_at = Instant::now();
+    loop {
+        let waited = wait_until_ready(processes, LOADING_CHECK_INTERVAL, &mut probe).await;
+        if !matches!(waited, Err(ServerStartupWaitError::TimedOut(_))) {
+            return waited;
+        }
+        if is_loading().await {
+            advanced_at = Instant::now();
+        } else if STARTUP_TIMEOUT <= advanced_at.elapsed() {
+            return waited;
+        }
     }
 }
 
@@ -123,22 +143,21 @@ pub(super) async fn start_cluster(
         node.start().with_context(|| format!("node {} cannot be started", node.id))?;
     }
     nodes.update_console_targets();
-    let deadline = started + STARTUP_TIMEOUT;
-    wait_until(nodes, deadline, "all nodes respond", |report| report.silent.is_empty()).await?;
+    wait_until(nodes, "all nodes respond", |report| report.silent.is_empty()).await?;
     let peers: Vec<_> = nodes.nodes.iter().map(|node| node.peer.to_string()).collect();
     let init = async || match bootstrap(&nodes.client, &peers, shape.shards, REPLICAS_DEFAULT).await {
         // All nodes responded earlier, so the machine is just overloaded.
         Err(error) if error.exit() == Exit::Unavailable => Err(error),
         answered => Ok(answered),
     };
-    let is_new = match nodes.wait_until(deadline, init).await {
+    let is_new = match nodes.wait_until(init).await {
         Ok(Ok(response)) => response.founded,
         Ok(Err(error)) | Err(ServerStartupWaitError::TimedOut(error)) => {
             return Err(error).context("cannot bootstrap the cluster");
         }
         Err(ServerStartupWaitError::Exited) => return Err(nodes.startup_exit_error()),
     };
-    let report = wait_until(nodes, deadline, "the cluster is healthy", |it| {
+    let report = wait_until(nodes, "the cluster is healthy", |it| {
         let slots = it.shards.iter().filter_map(|shard| shard.slots).map(|(first, last)| u32::from(last - first) + 1);
         it.meets_goal(ClusterWaitGoal::Healthy) && slots.sum::<u32>() == u32::from(Slot::COUNT)
     })
@@ -148,7 +167,6 @@ pub(super) async fn start_cluster(
 
 async fn wait_until(
     nodes: &mut DevCluster,
-    deadline: Instant,
     what: &str,
     met: impl Fn(&ClusterReport) -> bool,
 ) -> anyhow::Result<ClusterReport> {
@@ -156,7 +174,7 @@ async fn wait_until(
         let report = nodes.collect_report().await;
         if met(&report) { Ok(report) } else { Err(report.unmet_conditions(ClusterWaitGoal::Healthy).join("; ")) }
     };
-    match nodes.wait_until(deadline, probe).await {
+    match nodes.wait_until(probe).await {
         Ok(report) => Ok(report),
         Err(ServerStartupWaitError::Exited) => Err(nodes.startup_exit_error()),
         Err(ServerStartupWaitError::TimedOut(missing)) => {
@@ -164,7 +182,7 @@ async fn wait_until(
                 format!("\nthe end of {}:\n{}", process.log().display(), process.log_tail())
             };
             let tails: String = nodes.nodes.iter().map(tail).collect();
-            bail!("timed out after {STARTUP_TIMEOUT:?} waiting until {what}: {missing}{tails}")
+            bail!("timed out after {STARTUP_TIMEOUT:?} without progress, waiting until {what}: {missing}{tails}")
         }
     }
 }
@@ -227,4 +245,18 @@ pub(super) fn welcome_message(
 "
     );
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_start_times_out_only_once_no_node_is_loading() {
+        let began = Instant::now();
+        let is_loading = async || began.elapsed() < 2 * STARTUP_TIMEOUT;
+        let waited = wait_while_loading(&[], async || Err::<(), _>("a leader"), is_loading).await;
+        assert!(matches!(waited, Err(ServerStartupWaitError::TimedOut("a leader"))), "{waited:?}");
+        assert!(began.elapsed().abs_diff(3 * STARTUP_TIMEOUT) < 3 * LOADING_CHECK_INTERVAL);
+    }
 }

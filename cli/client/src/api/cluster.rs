@@ -70,6 +70,9 @@ pub struct Eviction {
     pub policy: String,
 }
 
+/// What [`ClusterView::unready`] contains while the node advances in long work on a replica, such as loading it.
+pub const ADVANCING_WORK: &str = "; the node is ";
+
 /// The response to `GET /v1/cluster`: one node's local view.
 ///
 /// Each fact has its own age, which shows when a node has lost its peers.

@@ -18,8 +18,12 @@ impl StatusMonitor {
     /// Adds this node's work on `shard` to a reason why it is not ready.
     pub(super) fn with_own_work(&self, why: String, shard: ShardId) -> String {
         let Some(work) = self.ctx.work.of_this_node(shard) else { return why };
-        format!("{why}; {}", describe_work("the node", work))
+        add_own_work(&why, work)
     }
+}
+
+fn add_own_work(why: &str, work: WorkReport) -> String {
+    format!("{why}; {}", describe_work("the node", work))
 }
 
 /// Returns a clause such as `n4 is loading shard s1: 42 %, 35s left`.
@@ -45,5 +49,20 @@ pub fn describe_work(who: impl std::fmt::Display, work: WorkReport) -> String {
             )
         }
         None => format!("{who} is {doing} shard {shard}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use steadfast_client::api::cluster::ADVANCING_WORK;
+
+    use super::*;
+
+    #[test]
+    fn a_client_can_tell_whether_an_unready_node_advances() {
+        for (seconds_left, is_stalled) in [(None, false), (Some(9), false), (Some(9), true)] {
+            let work = WorkReport { shard: ShardId(1), step: WorkStep::Loading, percent: 5, seconds_left, is_stalled };
+            assert_eq!(add_own_work("shard s1 is being opened", work).contains(ADVANCING_WORK), !is_stalled);
+        }
     }
 }
