@@ -203,6 +203,18 @@ def consumer_groups(bed: Testbed) -> None:
     assert lag == 1 and idle_ms < 600_000, (lag, idle_ms)
 
 
+def sorted_by_chance(bed: Testbed) -> None:
+    """Redis replicates SORT as a command, although the order of equal members differs from server to server."""
+    ours, redis, members = bed.cluster(1, 2), bed.redis(), [f"member{number}" for number in range(200)]
+    with Client(redis.port) as client:
+        client.pipeline([["SADD", "all", *members], *(["SET", f"weight:{it}", "same"] for it in members)])
+        replicator = follow(bed, ours, bed.url(redis.port))
+        client.pipeline([["SORT", "all", "BY", "weight:*", "ALPHA", "STORE", "sorted"], ["EXPIRE", "sorted", 3_600]])
+    bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"], says="copied anew")
+    replicator.expect_end(0, "")
+    await_copy(ours, redis)
+
+
 def swap_beside_a_namespace(bed: Testbed) -> None:
     ours, redis = bed.cluster(1, 2), bed.redis()
     bed.expect(ours, ["namespace", "set", "pages", "--prefix", "page:", "--default-ttl", "1h"])

@@ -13,9 +13,10 @@ use steadfast_codec::Decode;
 use steadfast_codec::limits::LARGE_VALUE_BYTES_MAX;
 use steadfast_codec::types::{Database, Key, LogTime, Slot};
 use steadfast_state::commands::following::digest::KeyDigest;
+use steadfast_state::commands::following::patch::calls_that_store;
 use steadfast_state::commands::key::dump::deserialize::decode_dump_payload;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::values::collection::KeyContent;
+use steadfast_state::values::collection::{KeyContent, ValueType};
 use tokio::runtime::Handle;
 
 use super::control::SourceServer;
@@ -65,6 +66,26 @@ pub(super) fn scan(master: &mut SourceServer, db: Database, cursor: &str) -> io:
     };
     let next = text_of(next).ok_or_else(|| unexpected("SCAN"))?;
     Ok((items_of(names).iter().filter_map(key).collect(), (next != "0").then_some(next)))
+}
+
+/// Returns the calls that store a key as the source has it, if it is a list or a stream that is not large.
+///
+/// Redis does not replicate those exactly: `SORT ... BY ... ALPHA STORE` orders equal members by chance, and what
+/// `XCLAIM` does with a deleted entry depends on the release. Any other difference is a reason to stop.
+pub(super) fn calls_that_repair(master: &mut SourceServer, key: &Key) -> io::Result<Option<Vec<RedisCall>>> {
+    master.exchange(|connection| {
+        let theirs = read_keys(connection, std::slice::from_ref(key))?.remove(0);
+        let (Ok(Some(digest)), false) = (theirs.digest, theirs.is_large) else { return Ok(None) };
+        let SourceReply::String(dump) = connection.ask(&[b"DUMP", key.as_bytes()])? else { return Ok(None) };
+        let content = decode_dump_payload(&dump, 2 * LARGE_VALUE_BYTES_MAX).ok();
+        let Some(content) = content.filter(|it| matches!(it.kind(), ValueType::List | ValueType::Stream)) else {
+            return Ok(None);
+        };
+        let deadline = digest.deadline.map(|it| if theirs.is_exact { it } else { LogTime(theirs.now.0 + it.0) });
+        let mut calls = Vec::new();
+        calls_that_store(key, &content, deadline, &mut |call| calls.push(call));
+        Ok(Some(calls))
+    })
 }
 
 impl Comparison {

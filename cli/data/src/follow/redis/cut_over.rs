@@ -30,9 +30,10 @@ use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::duration_to_ms;
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, Key};
+use steadfast_service::admin::follow::FollowRequest;
 use tokio::runtime::Handle;
 
-use super::compare::{Comparison, scan};
+use super::compare::{Comparison, calls_that_repair, scan};
 use super::control::{Pause, SourceServer, WITHOUT_CUT_OVER, WRITE_BAN_SETTING};
 use super::session::replace_libraries;
 use super::source::{Info, Master, RedisSource};
@@ -99,7 +100,7 @@ impl CutOver {
 
         let paused_at = Instant::now();
         let pause = Pause::begin(masters.iter().map(|it| &it.server), paused_at + limit).map_err(failed)?;
-        let compared = self.compare_while_paused(&mut comparison, &mut masters, paused_at + PAUSE_MAX);
+        let compared = self.compare_while_paused(&mut comparison, &mut masters, paused_at, limit);
         compared.map_err(|error| failed(if limit < paused_at.elapsed() { pause_too_short(limit) } else { error }))?;
         self.hand_over(&mut masters).map_err(|error| interrupted(&error, &masters[0].replicas_wanted))?;
         if sentinels_limit.is_none() {
@@ -286,10 +287,17 @@ impl CutOver {
         &self,
         comparison: &mut Comparison,
         masters: &mut [ConnectedMaster],
-        deadline: Instant,
+        paused_at: Instant,
+        limit: Duration,
     ) -> io::Result<()> {
-        self.catch_up(masters, deadline)?;
+        self.catch_up(masters, paused_at + PAUSE_MAX)?;
         (0..ROUNDS).try_for_each(|_| compare_again(comparison, masters))?;
+        if masters.iter().any(|it| !it.differing.is_empty()) {
+            self.repair(masters, paused_at + limit)?;
+            // If the pause has ended early, the replicator may bring a change that a repair has included.
+            self.catch_up(masters, paused_at + PAUSE_MAX)?;
+            compare_again(comparison, masters)?;
+        }
         if masters.iter().any(|it| !it.differing.is_empty()) {
             return Err(differences_error(masters.iter().flat_map(|it| &it.differing)));
         }
@@ -299,6 +307,25 @@ impl CutOver {
         self.runtime
             .block_on(replace_libraries(&self.cluster, dump))
             .map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    /// Copies the differing keys anew, up to the first that [cannot be](calls_that_repair). Only in the pause does a key
+    /// differ for another reason than a change that is on its way.
+    fn repair(&self, masters: &mut [ConnectedMaster], pause_end: Instant) -> io::Result<()> {
+        let mut repaired = Vec::new();
+        'all: for ConnectedMaster { server, differing, .. } in masters {
+            for key in &*differing {
+                let Some(calls) = calls_that_repair(server, key)?.filter(|_| Instant::now() < pause_end) else {
+                    break 'all;
+                };
+                self.runtime.block_on(self.cluster.ask(&FollowRequest::Replay(calls))).map_err(io::Error::other)?;
+                repaired.push(key.clone());
+            }
+        }
+        if !repaired.is_empty() {
+            say(&format!("warning: {}; they were copied anew", differences_error(repaired.iter())));
+        }
+        Ok(())
     }
 
     /// Finds the keys that only the cluster has. Both sides count a key until the source has removed it.

@@ -65,8 +65,8 @@ password may be in REDISCLI_AUTH; if the Sentinels have their own, put that into
 RDB file, and changes that wait, are kept in TMPDIR.
 
 A cut-over compares all keys, pauses the source's writers, catches up, makes the source refuse writes,
-opens the cluster, and disconnects the source's clients. If keys differ, it only ends the pause. If it
-is interrupted, repeat it.";
+opens the cluster, and disconnects the source's clients. It copies lists and streams that differ anew;
+if other keys differ, it only ends the pause. If it is interrupted, repeat it.";
 
 /// With `--resync`, so many copies in a row may be lost again within [`LASTING_COPY_TIME`].
 const BRIEF_COPIES_MAX: u32 = 5;
