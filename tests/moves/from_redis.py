@@ -185,6 +185,18 @@ def cut_over_after_stop(bed: Testbed) -> None:
     assert "NOREPLICAS" in reply_of(redis.port, "SET", "late", 1)
 
 
+def slow_consumer(bed: Testbed) -> None:
+    """The cut-over waits for a consumer that has popped a job, and has yet to record it."""
+    ours, redis = bed.cluster(1, 1), bed.redis()
+    with Client(redis.port) as consumer:
+        consumer.pipeline([["RPUSH", "jobs", "job"], ["BRPOP", "jobs", 0]])
+        cut_over = bed.start(ours, "follow", bed.url(redis.port), "--cut-over")
+        cut_over.await_words("waiting for 1 consumers")
+        consumer.ask("HSET", "taken", "job", 1)
+    cut_over.expect_end(0, "paused")
+    assert reply_of(redis_port(ours), "HGET", "taken", "job") == "1"
+
+
 def celery(bed: Testbed) -> None:
     """The workers and the producer know one address, which the cut-over points at the cluster."""
     app = APPS["celery"]

@@ -6,6 +6,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and these threads may block")]
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
@@ -36,6 +37,8 @@ pub(super) struct SourceServer {
     /// The process that has first answered. Its address may lead elsewhere after the switch, and a restart ends its
     /// ban.
     run_id: Option<String>,
+    /// The clients that have been seen to pop jobs.
+    consumers: BTreeSet<String>,
 }
 
 /// Keeps the writers of some masters waiting, until it is dropped or its time is up.
@@ -47,7 +50,7 @@ pub(super) struct Pause {
 
 impl SourceServer {
     pub(super) fn new(url: RedisUrl) -> Self {
-        Self { url, connection: None, run_id: None }
+        Self { url, connection: None, run_id: None, consumers: BTreeSet::new() }
     }
 
     /// Returns the same server, for another thread.
@@ -148,8 +151,13 @@ impl SourceServer {
         ids.iter().try_for_each(|id| self.ask(&["CLIENT", "KILL", "ID", id]).map(drop)).map(|()| ids.len())
     }
 
+    pub(super) fn count_busy_consumers(&mut self) -> io::Result<usize> {
+        let clients = text_of(&self.ask(&["CLIENT", "LIST", "TYPE", "normal"])?).unwrap_or_default();
+        Ok(clients.lines().filter(|client| is_busy_consumer(client, &mut self.consumers)).count())
+    }
+
     pub(super) fn disconnect_consumers(&mut self) -> io::Result<usize> {
-        self.disconnect("normal", |client| client.split(' ').any(|field| POPS.contains(&field)))
+        self.disconnect("normal", has_popped_last)
     }
 
     /// Sentinels keep their connections, or they would count the time without one against the master.
@@ -182,6 +190,21 @@ pub(super) fn write_ban_for(cluster: &str) -> u32 {
 
 fn as_write_ban(setting: &str) -> Option<u32> {
     setting.parse().ok().filter(|replicas| UNNAMED_WRITE_BAN <= *replicas)
+}
+
+fn has_popped_last(client: &str) -> bool {
+    client.split(' ').any(|field| POPS.contains(&field))
+}
+
+/// Whether a client may have a job that it has yet to record: its pop has returned, or the write after it is held up.
+fn is_busy_consumer(client: &str, consumers: &mut BTreeSet<String>) -> bool {
+    let field = |name: &str| client.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
+    let is_blocked = field("flags=").contains('b');
+    if has_popped_last(client) {
+        consumers.insert(field("id=").to_owned());
+        return !is_blocked;
+    }
+    is_blocked && consumers.contains(field("id="))
 }
 
 fn is_sentinel(client: &str) -> bool {
@@ -221,6 +244,26 @@ impl Drop for Pause {
         self.ends = None;
         if let Some(keeper) = self.keeper.take() {
             keeper.join().expect("the keeper has not panicked");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_consumer_is_busy_from_its_pop_until_its_next_command_has_run() {
+        let mut consumers = BTreeSet::new();
+        for (client, is_busy) in [
+            ("id=7 flags=b db=0 cmd=hset", false),
+            ("id=7 flags=b db=0 cmd=brpop", false),
+            ("id=7 flags=N db=0 cmd=brpop", true),
+            ("id=7 flags=b db=0 cmd=hset", true),
+            ("id=7 flags=N db=0 cmd=hset", false),
+            ("id=8 flags=b db=0 cmd=hset", false),
+        ] {
+            assert_eq!(is_busy_consumer(client, &mut consumers), is_busy, "{client}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   compare all keys, and again those that differed      writers go on
-//!   disconnect the consumers of queues                   writers wait for a moment
+//!   wait until the consumers of queues have no job       writers go on
 //!   pause | catch up | compare the rest, and the counts  writers wait; a failure only ends the pause
 //!   ban writes | catch up | take the checkpoint          neither side takes writes
 //!   open the cluster | switch | disconnect the clients | end the pause
@@ -53,7 +53,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const ROUNDS: usize = 3;
 /// More differing keys than this are no matter of timing.
 const DIFFERING_KEYS_MAX: usize = 500_000;
-/// How long a consumer gets to record the job that it has just taken.
+/// For how long the cut-over waits for a moment at which no consumer has a job.
+const CONSUMER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// If there is none, how long a consumer gets to record the job that it has just taken.
 const CONSUMER_TIME: Duration = Duration::from_millis(200);
 /// What is assumed of Sentinels that the URL does not name.
 const UNKNOWN_DOWN_AFTER: Duration = Duration::from_secs(2);
@@ -96,10 +98,8 @@ impl CutOver {
         let sentinels_limit = self.pause_limit_of_sentinels(&mut masters).map_err(failed)?;
         let limit = sentinels_limit.unwrap_or(PAUSE_MAX).min(PAUSE_MAX);
         self.check_masters_are(&masters).map_err(failed)?;
-        disconnect_consumers(&mut masters, limit).map_err(failed)?;
 
-        let paused_at = Instant::now();
-        let pause = Pause::begin(masters.iter().map(|it| &it.server), paused_at + limit).map_err(failed)?;
+        let (pause, paused_at) = self.pause_between_jobs(&mut masters, limit).map_err(failed)?;
         let compared = self.compare_while_paused(&mut comparison, &mut masters, paused_at, limit);
         compared.map_err(|error| failed(if limit < paused_at.elapsed() { pause_too_short(limit) } else { error }))?;
         self.hand_over(&mut masters).map_err(|error| interrupted(&error, &masters[0].replicas_wanted))?;
@@ -205,6 +205,32 @@ impl CutOver {
     fn pause_limit_of_sentinels(&self, masters: &mut [ConnectedMaster]) -> io::Result<Option<Duration>> {
         let down_after = self.source.down_after().or(masters[0].server.has_sentinels()?.then_some(UNKNOWN_DOWN_AFTER));
         Ok(down_after.map(|it| it / 2))
+    }
+
+    /// Pauses the writers, and returns since when.
+    ///
+    /// Celery pops a job, and records it by another write, which it does not repeat. A pause between the two would lose
+    /// the job. In a pause nobody gets a job, so one in which all consumers wait for their next is safe.
+    fn pause_between_jobs(&self, masters: &mut [ConnectedMaster], limit: Duration) -> io::Result<(Pause, Instant)> {
+        let deadline = Instant::now() + CONSUMER_WAIT_MAX;
+        let mut busy = count_busy_consumers(masters)?;
+        if 0 < busy {
+            self.say(&format!("waiting for {busy} consumers of queues to finish their jobs"));
+        }
+        while Instant::now() < deadline {
+            if busy == 0 {
+                let paused = pause_all(masters, limit)?;
+                if count_busy_consumers(masters)? == 0 {
+                    return Ok(paused);
+                }
+            }
+            self.check_not_cancelled()?;
+            std::thread::sleep(20 * POLL_INTERVAL);
+            busy = count_busy_consumers(masters)?;
+        }
+        say("warning: consumers of queues stay busy, and are disconnected; a job that one has just taken can be lost");
+        disconnect_consumers(masters, limit)?;
+        pause_all(masters, limit)
     }
 
     /// Waits until the cluster has all that the masters have done so far.
@@ -447,8 +473,16 @@ fn interrupted(why: &dyn std::fmt::Display, replicas_wanted: &str) -> CliError {
     }
 }
 
-/// Celery pops a job, and records it by another write, which it does not repeat. A pause between the two would lose the
-/// job. So consumers are kept busy with connecting again, while those that have a job record it.
+fn pause_all(masters: &[ConnectedMaster], limit: Duration) -> io::Result<(Pause, Instant)> {
+    let paused_at = Instant::now();
+    Ok((Pause::begin(masters.iter().map(|it| &it.server), paused_at + limit)?, paused_at))
+}
+
+fn count_busy_consumers(masters: &mut [ConnectedMaster]) -> io::Result<usize> {
+    masters.iter_mut().map(|it| it.server.count_busy_consumers()).sum()
+}
+
+/// Keeps consumers from taking jobs until they have connected again, while those that have a job record it.
 fn disconnect_consumers(masters: &mut [ConnectedMaster], pause_limit: Duration) -> io::Result<()> {
     let mut count = 0;
     for master in masters {
