@@ -5,6 +5,7 @@ import shlex
 import shutil
 import socket
 import ssl
+import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -144,6 +145,26 @@ def shared_place(bed: Testbed) -> None:
     streamed = set(place.glob("2*Z-*"))
     await_condition("the backups' retention", lambda: bool(back_up("--keep", "1s")) and not brief.exists())
     assert all(it.exists() for it in [*kept, *streamed])
+
+
+def hourly_job_at_a_stale_standby(bed: Testbed) -> None:
+    """The first cluster's clock is behind, so that its marks are old at once."""
+    bed.secure(has_tls=False, has_logins=False)
+    first, standby, kept = bed.unstarted_cluster(1, 1), bed.cluster(1, 1), bed.folder / "kept"
+    preload = subprocess.check_output(["faketime", "now", "printenv", "LD_PRELOAD"], text=True).strip()
+    first.settings |= {"LD_PRELOAD": preload, "FAKETIME": "-120", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    first.bootstrap()
+    fill(first, "order/", 10)
+    start_standby(bed, first, standby).kill()
+    kept.mkdir()
+    bed.expect(standby, ["backup", "-f", "kept/2001Z.backup"], says="has had no write")
+    (bed.folder / "steadfast").symlink_to(bed.binary)
+    environment = {"PATH": f"{bed.folder}:{bed.environment['PATH']}", "KEEP": "2", "STEADFAST_ENDPOINTS": standby.endpoints()}
+    for _ in range(2):
+        # Names differ by whole seconds.
+        time.sleep(1)
+        subprocess.run([Path(__file__).parents[2] / "deploy/backup", kept], env=environment, check=True, capture_output=True)
+    assert (kept / "2001Z.backup").exists() and len(list(kept.iterdir())) == 2
 
 
 def last_mark(bed: Testbed) -> None:
