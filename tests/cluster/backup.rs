@@ -136,6 +136,21 @@ fn scheduled_backups_of_an_empty_new_or_half_restored_cluster_displace_no_others
 }
 
 #[test]
+#[ignore = "slow"]
+fn hourly_job_keeps_the_last_backup_before_a_flush() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    let programs = Path::new(PROGRAM).parent().expect("it is in a directory").display();
+    let script = format!(
+        "mkdir kept; seq 20000 | steadfast put key -
+        for year in 2001 2002; do steadfast backup -f kept/${{year}}Z.backup; done
+        steadfast del key; steadfast put other 1; steadfast backup -f kept/2003Z.backup
+        PATH={programs}:$PATH KEEP=1 {}/deploy/backup kept; echo kept/200?Z.backup",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    expect(&cluster, 0, &script, (0, "\nkept/2002Z.backup\n"));
+}
+
+#[test]
 fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
     let before = fill(&cluster);

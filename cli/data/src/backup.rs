@@ -131,7 +131,8 @@ impl BackupFlags {
         let keep = self.keep.filter(|_| is_readable && backup.may_displace_others());
         if let (Some(place), Some(name), Some(keep_ms), Some(jobs)) = (&self.to, name, keep, jobs) {
             let others = OtherJob::among(jobs, &name_of_place(place), keep_ms);
-            let keepers = Archive::new(place, None).trim(name, keep_ms, &others).map_err(|error| CliError::Failed {
+            let trimmed = Archive::new(place, None).trim(name, backup.file_bytes, keep_ms, &others);
+            let keepers = trimmed.map_err(|error| CliError::Failed {
                 what: format!("old backups cannot be removed: {error}"),
                 state: "the new backup is stored, and whole".to_owned(),
                 advice: format!("allow this user to list and delete in {}, or leave out --keep", place.display()),

@@ -20,6 +20,17 @@ pub(crate) fn chain_to(files: &[ArchivedName], last: ArchivedName) -> Option<Vec
     Some(chain)
 }
 
+/// Returns the marks of `first` and of the increments that continue it.
+pub(super) fn marks_from(files: &[ArchivedName], first: ArchivedName) -> BTreeSet<u64> {
+    let mut marks = BTreeSet::from_iter(first.mark.map(|mark| mark.id));
+    for mark in files.iter().filter_map(|it| it.mark) {
+        if mark.base.is_some_and(|base| marks.contains(&base)) {
+            marks.insert(mark.id);
+        }
+    }
+    marks
+}
+
 /// Returns the last file at or before an instant, unless the instant lies in a gap of a stream.
 pub(crate) fn file_at(files: &[ArchivedName], at_ms: u64) -> Option<ArchivedName> {
     files.iter().rfind(|it| it.at_ms <= at_ms).filter(|it| it.mark.is_none() || at_ms - it.at_ms <= GAP_MS).copied()

@@ -1,5 +1,6 @@
 //! What `--keep` removes. Jobs may share a place: each removes only what no other keeps, and nothing of another cluster,
-//! since a new cluster may lack what those files hold.
+//! since a new cluster may lack what those files hold. For the same reason, a backup stays while all later ones are less
+//! than half as large, as after a flush. So all that stay that way are together less than twice as large as the first.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,24 +10,52 @@ use steadfast_state::entry::jobs::RUNS_MAX;
 
 use super::name::ArchivedName;
 use super::{Archive, chain};
+use crate::environment::say;
 
 /// Each file of a stream continues the one before it, so later ones than this say nothing of what is needed.
 const LOOKAHEAD_MS: u64 = 3_600_000;
 
 impl Archive {
     /// Removes the files that no instant of the `keep_ms` before the file `last` needs: those of streams if it is one of
-    /// a stream, and otherwise backups. Returns the ids of those `others` for which some backups stay.
-    pub(crate) fn trim(&self, last: ArchivedName, keep_ms: u64, others: &[OtherJob]) -> io::Result<BTreeSet<u64>> {
+    /// a stream, and otherwise backups. The latest whole backup has `backup_bytes`. Returns the ids of those `others` for
+    /// which some backups stay.
+    pub(crate) fn trim(
+        &self,
+        last: ArchivedName,
+        backup_bytes: u64,
+        keep_ms: u64,
+        others: &[OtherJob],
+    ) -> io::Result<BTreeSet<u64>> {
         let oldest_ms = last.at_ms.saturating_sub(keep_ms);
-        let mut own = self.names(0..=oldest_ms.saturating_add(LOOKAHEAD_MS).min(last.at_ms))?;
-        own.retain(|it| it.cluster == last.cluster && it.mark.is_some() == last.mark.is_some());
+        let mut own = self.list(0..=oldest_ms.saturating_add(LOOKAHEAD_MS).min(last.at_ms))?;
+        own.retain(|(it, _)| it.cluster == last.cluster && it.mark.is_some() == last.mark.is_some());
+        let names = Vec::from_iter(own.iter().map(|(name, _)| *name));
         let mut keepers = BTreeSet::new();
-        let mut unneeded = chain::unneeded(&own, oldest_ms);
+        let mut unneeded = chain::unneeded(&names, oldest_ms);
+        for spared in backups_before_losses(&own, backup_bytes) {
+            if unneeded.contains(&spared) {
+                say(&format!(
+                    "warning: {spared} stays, since later backups are less than half as large; delete it once you no longer need it"
+                ));
+                let marks = chain::marks_from(&names, spared);
+                unneeded.retain(|file| *file != spared && file.base().is_none_or(|base| !marks.contains(&base)));
+            }
+        }
         unneeded.retain(|file| {
             others.iter().find(|job| job.keeps(file.at_ms, last.at_ms)).map(|job| keepers.insert(job.view.id)).is_none()
         });
         self.remove(&unneeded).map(|()| keepers)
     }
+}
+
+/// Returns the whole backups that are over twice as large as all later ones among `files`, and as the latest.
+fn backups_before_losses(files: &[(ArchivedName, u64)], latest_bytes: u64) -> Vec<ArchivedName> {
+    let (mut found, mut later_bytes_max) = (Vec::new(), latest_bytes);
+    for &(name, bytes) in files.iter().rev().filter(|(name, _)| name.base().is_none()) {
+        found.extend((later_bytes_max.saturating_mul(2) < bytes).then_some(name));
+        later_bytes_max = later_bytes_max.max(bytes);
+    }
+    found
 }
 
 /// A job whose backups may be in the place.
@@ -70,10 +99,16 @@ mod tests {
 
     /// Returns the instants of the files that the job of the last one leaves.
     fn left_by(files: &[ArchivedName], keep_ms: u64, jobs: Vec<JobView>) -> Vec<u64> {
+        left_with_sizes(&Vec::from_iter(files.iter().map(|name| (*name, 0))), keep_ms, jobs)
+    }
+
+    fn left_with_sizes(files: &[(ArchivedName, usize)], keep_ms: u64, jobs: Vec<JobView>) -> Vec<u64> {
         let directory = tempfile::tempdir().unwrap();
-        files.iter().for_each(|name| std::fs::write(directory.path().join(name.to_string()), "").unwrap());
-        let archive = Archive::new(directory.path(), None);
-        archive.trim(*files.last().unwrap(), keep_ms, &OtherJob::among(jobs, "here", keep_ms)).unwrap();
+        for (name, bytes) in files {
+            std::fs::write(directory.path().join(name.to_string()), vec![0_u8; *bytes]).unwrap();
+        }
+        let (archive, (last, bytes)) = (Archive::new(directory.path(), None), *files.last().unwrap());
+        archive.trim(last, bytes as u64, keep_ms, &OtherJob::among(jobs, "here", keep_ms)).unwrap();
         archive.names(ALL_TIMES).unwrap().iter().map(|it| it.at_ms).collect()
     }
 
@@ -81,6 +116,34 @@ mod tests {
     fn retention_spares_the_files_of_another_cluster() {
         let files = [ArchivedName { cluster: Some(2), ..backup(10) }, backup(20), backup(30), backup(90)];
         assert_eq!(left_by(&files, 10, Vec::new()), [10, 30, 90]);
+    }
+
+    #[test]
+    fn the_last_backup_before_a_flush_stays_until_another_is_half_as_large() {
+        let left = |last_bytes: usize| {
+            let files = [(10, 110), (20, 100), (30, 2), (40, 3), (90, last_bytes)];
+            left_with_sizes(&files.map(|(at_ms, bytes)| (backup(at_ms), bytes)), 10, Vec::new())
+        };
+        assert_eq!(left(49), [20, 40, 90]);
+        assert_eq!(left(50), [40, 90]);
+    }
+
+    #[test]
+    fn a_stream_keeps_the_marks_that_lead_up_to_a_flush() {
+        let files = [
+            (1, None, 100),
+            (2, Some(1), 1),
+            (3, None, 100),
+            (4, Some(3), 1),
+            (5, Some(4), 1),
+            (6, None, 2),
+            (7, Some(6), 1),
+            (8, None, 2),
+            (90, None, 2),
+        ];
+        let mark = |at_ms, base| ArchivedName { mark: Some(FileMark { id: at_ms, base }), ..backup(at_ms) };
+        let files = files.map(|(at_ms, base, bytes)| (mark(at_ms, base), bytes));
+        assert_eq!(left_with_sizes(&files, 10, Vec::new()), [3, 4, 5, 8, 90]);
     }
 
     #[test]

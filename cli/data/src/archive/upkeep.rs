@@ -50,7 +50,7 @@ impl Generation {
 
 impl Upkeep {
     pub(crate) fn after_file(&mut self, archive: &Archive, generation: Generation, keep_ms: Option<u64>) {
-        let Generation { last, began_at_ms, file_count, .. } = generation;
+        let Generation { last, began_at_ms, backup_bytes, file_count, .. } = generation;
         self.is_trim_due |= last.base().is_none();
         let requests = if is_in_s3(archive.place()) { file_count.div_ceil(FILES_PER_S3_REQUEST) } else { 1 };
         let is_check_due = self.checked_at.is_none_or(|at| requests * CHECK_INTERVAL < at.elapsed());
@@ -61,7 +61,9 @@ impl Upkeep {
         let trims = std::mem::take(&mut self.is_trim_due);
         let archive = archive.clone();
         let work = spawn_blocking(move || UpkeepOutcome {
-            trimmed: keep_ms.filter(|_| trims).map_or(Ok(()), |keep_ms| archive.trim(last, keep_ms, &[]).map(drop)),
+            trimmed: keep_ms
+                .filter(|_| trims)
+                .map_or(Ok(()), |keep_ms| archive.trim(last, backup_bytes, keep_ms, &[]).map(drop)),
             // The nodes' clocks differ a little, and with them the order of the marks' instants.
             has_gap: archive
                 .names(began_at_ms.saturating_sub(chain::GAP_MS)..=u64::MAX)
