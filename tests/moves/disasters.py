@@ -114,6 +114,24 @@ def runaway_job(bed: Testbed) -> None:
             bed.expect(ours, [*restore, "--allow-eviction"])
 
 
+def room_for_a_confined_user(bed: Testbed) -> None:
+    """The partial restore of a user who is no administrator evicts no other key either."""
+    bed.secure(has_tls=False, has_logins=True)
+    ours, restore = bed.cluster(1, 2, memory_max="2MiB"), ["restore", "backup", "--prefix", "cart/", "--yes"]
+    ask(redis_port(ours), "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    fill(ours, "cart/", 1_200)
+    bed.expect(ours, ["backup", "-f", "backup"])
+    ours.cli("role", "set", "shop", "--write", "cart/")
+    ours.cli("user", "set", "web", "--role", "shop")
+    (bed.folder / "web.token").write_text(ours.cli("token", "create", "web", "test"))
+    ours.login_flags = ["--token-file=web.token"]
+    # The keys that it replaces make the room.
+    bed.expect(ours, restore)
+    ask(redis_port(ours), "FLUSHALL")
+    fill(ours, "other/", 1_200)
+    bed.expect(ours, restore, 9, "do not fit")
+
+
 def limits_of_a_namespace(bed: Testbed) -> None:
     """A partial restore changes nothing if a quota is too small, or a value too large."""
     ours = bed.cluster(1, 4)

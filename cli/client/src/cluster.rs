@@ -65,6 +65,12 @@ impl Client {
         self.send(ApiRequest::get_node_local("/v1/cache")).await?.parse_json(false)
     }
 
+    /// Returns the cache statistics of a node, which any other node passes on.
+    #[doc(hidden)]
+    pub async fn cache_stats_of_node(&self, node: u32) -> Result<CacheView, ClientError> {
+        self.send(ApiRequest::get_node_local(format!("/v1/cache?node={node}"))).await?.parse_json(false)
+    }
+
     /// Returns the largest or most used keys of the shards that the node at `endpoint` leads.
     pub async fn top_keys(&self, endpoint: &str, rank: Rank, count: usize) -> Result<TopKeys, ClientError> {
         let target = format!("/v1/cache/keys?by={}&limit={count}", rank.name());

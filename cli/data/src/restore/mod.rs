@@ -184,7 +184,7 @@ impl RestoreFlags {
             say(&partial.describe());
         }
         namespace_warnings(&client, &selection.prefix, true).await?.iter().for_each(|warning| say(warning));
-        partial.check(self.allow_eviction)?.inspect(|warning| say(warning));
+        partial.check(self.allow_eviction)?.iter().for_each(|warning| say(warning));
         if self.check {
             return Ok(partial.plan_as_output());
         }

@@ -1,5 +1,8 @@
 //! Whether a partial restore fits into the nodes and namespaces of a cluster that serves, in the end and on its way.
 
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::Client;
 use steadfast_client::api::backup::RestoreTarget;
@@ -64,12 +67,10 @@ impl Budgets {
         let evicts = client.eviction().await?.policy != "noeviction";
         let mut budgets = Vec::new();
         for &(node, bytes_max) in &target.memory_limits {
-            let own = || shards.iter().filter(|shard| shard.replicas.contains(&node));
+            let own = shards.iter().filter(|shard| shard.replicas.contains(&node));
             let all_keys = |slot| Database::all().map(move |db| RedisCall::bytes_of_prefix(slot, db, b""));
-            let used_bytes = sum(own().filter_map(slot_in).flat_map(all_keys).collect()).await?;
-            let scope = BudgetScope { slots: own().flat_map(|shard| shard.slots.clone()).collect(), prefix: None };
-            let kept_free = if evicts { bytes_max / FREE_MEMORY_DIVISOR } else { 0 };
-            budgets.push(Budget::new(format!("n{node}"), scope, bytes_max - kept_free, used_bytes));
+            let used_bytes = sum(own.filter_map(slot_in).flat_map(all_keys).collect()).await?;
+            budgets.push(Budget::of_node(node, shards, evicts, bytes_max, used_bytes));
         }
         let mut value_limits = Vec::new();
         for (name, namespace) in client.namespaces().await?.namespaces {
@@ -96,6 +97,19 @@ impl Budgets {
             }
         }
         Ok(Self { budgets, value_limits, refusal: None })
+    }
+
+    /// Reads what any user may see: the memory of the nodes that answer, but no namespace.
+    pub(super) async fn read_for_user(client: &Client) -> Self {
+        let shards = &client.routing_table().await.unwrap_or_default().shards;
+        let nodes = BTreeSet::from_iter(shards.iter().flat_map(|shard| shard.replicas.iter().copied()));
+        let budget_of = |node: u32| async move {
+            let stats = client.cache_stats_of_node(node).await.ok()?;
+            let evicts = stats.policy != "noeviction";
+            Some(Budget::of_node(node, shards, evicts, stats.memory_bytes_max?, stats.memory_bytes))
+        };
+        let budgets = join_all(nodes.into_iter().map(budget_of)).await;
+        Self { budgets: budgets.into_iter().flatten().collect(), ..Self::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -159,6 +173,13 @@ fn has_prefix(key: &Key, prefix: &[u8]) -> bool {
 impl Budget {
     fn new(name: String, scope: BudgetScope, bytes_max: u64, used_bytes: u64) -> Self {
         Self { name, scope, bytes_max, used_bytes, grown_bytes: 0, deleted_bytes: 0, shrunk_bytes: 0, staged_bytes: 0 }
+    }
+
+    fn of_node(node: u32, shards: &[Shard], evicts: bool, bytes_max: u64, used_bytes: u64) -> Self {
+        let own = shards.iter().filter(|shard| shard.replicas.contains(&node));
+        let scope = BudgetScope { slots: own.flat_map(|shard| shard.slots.clone()).collect(), prefix: None };
+        let kept_free = if evicts { bytes_max / FREE_MEMORY_DIVISOR } else { 0 };
+        Self::new(format!("n{node}"), scope, bytes_max - kept_free, used_bytes)
     }
 
     fn is_exceeded_by(&self, added_bytes: u64, freed_bytes: u64) -> bool {

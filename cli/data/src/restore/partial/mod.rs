@@ -14,6 +14,7 @@ use steadfast_cli::exit::Exit;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::backup::{CheckRestoreRequest, RestoreNeeds};
+use steadfast_client::api::command::Word;
 use steadfast_client::api::key::from_key64;
 use steadfast_client::list::Listing;
 use steadfast_client::{Client, ClientError};
@@ -36,7 +37,7 @@ use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
 mod budgets;
 mod plan;
 
-const CONCURRENT_DELETES: usize = 32;
+const CONCURRENT_COMMANDS: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct PartialRestore<'a> {
@@ -88,6 +89,15 @@ impl<'a> PartialRestore<'a> {
                 keys.sort_by_cached_key(Slot::for_key);
                 sizes = cluster.read_numbers(&Vec::from_iter(keys.iter().map(RedisCall::bytes_of_key))).await?;
             }
+        } else {
+            let of_nodes = Budgets::read_for_user(client).await;
+            if !of_nodes.is_empty() {
+                match memory_usages(client, &keys).await {
+                    // A role may lack the command.
+                    Err(error) if error.exit() == Exit::NotAuthorised => {}
+                    usages => (budgets, sizes) = (of_nodes, usages?),
+                }
+            }
         }
         let present: BTreeMap<_, _> = keys.into_iter().zip(sizes).collect();
         let plan = PartialRestorePlan::new(selection, input.read_from_start()?, present, budgets, LogTime(wall_ms()))?;
@@ -109,11 +119,9 @@ impl<'a> PartialRestore<'a> {
         self.plan.to_output(self.selection)
     }
 
-    /// Refuses a restore that would harm other keys, or could not be repeated. Returns a warning, if there is one.
-    pub(super) fn check(&self, allows_eviction: bool) -> Result<Option<String>, CliError> {
-        if self.cluster.is_none() {
-            return self.check_lines().map(Some);
-        }
+    /// Refuses a restore that would harm other keys, or could not be repeated. Returns its warnings.
+    pub(super) fn check(&self, allows_eviction: bool) -> Result<Vec<String>, CliError> {
+        let mut warnings = if self.cluster.is_none() { vec![self.check_lines()?] } else { Vec::new() };
         if let Some(what) = self.plan.budgets.refusal.clone() {
             return Err(CliError::Refused {
                 what,
@@ -130,8 +138,10 @@ impl<'a> PartialRestore<'a> {
             });
         }
         let count = self.deleted_for_room().len();
-        Ok((0 < count)
-            .then(|| format!("warning: room is short, so {count} of the keys to be replaced are deleted first")))
+        if 0 < count {
+            warnings.push(format!("warning: room is short, so {count} of the keys to be replaced are deleted first"));
+        }
+        Ok(warnings)
     }
 
     fn check_lines(&self) -> Result<String, CliError> {
@@ -151,8 +161,9 @@ impl<'a> PartialRestore<'a> {
                 }
             }
         }
+        let unchecked = if self.plan.budgets.is_empty() { "for room" } else { "of quotas" };
         Ok(format!(
-            "warning: the keys are imported, without a check for room or a guard against late requests: those take {CONDITION}"
+            "warning: the keys are imported, without a check {unchecked} or a guard against late requests: those take {CONDITION}"
         ))
     }
 
@@ -227,9 +238,9 @@ impl<'a> PartialRestore<'a> {
         let delete = async |key: &Key| {
             self.client.clone().with_db(key.db().number()).command(&[b"DEL", key.as_bytes()]).await.map(drop)
         };
-        stream::iter(self.keys_to_delete())
+        stream::iter(self.keys_to_delete().chain(self.deleted_for_room()))
             .map(delete)
-            .buffer_unordered(CONCURRENT_DELETES)
+            .buffer_unordered(CONCURRENT_COMMANDS)
             .try_collect::<()>()
             .await?;
         let mut count = 0;
@@ -250,13 +261,16 @@ impl<'a> PartialRestore<'a> {
 
     fn interrupted(&self, error: &PartialRestoreError) -> CliError {
         let whole = if self.cluster.is_some() { "each whole" } else { "a large one perhaps in part" };
+        let instant = format_instant(self.plan.header.taken_at.0);
+        let advice = if self.cluster.is_some() {
+            format!("fix the cause, then repeat the command; its instant is {instant}")
+        } else {
+            format!("fix the cause, then repeat the command; if it names a directory or S3, give it `--at {instant}`")
+        };
         CliError::Failed {
             what: format!("the restore was interrupted: {error}"),
             state: format!("some of the selected keys may be deleted or restored, {whole}; all others are unchanged"),
-            advice: format!(
-                "fix the cause, then repeat the command; its instant is {}",
-                format_instant(self.plan.header.taken_at.0)
-            ),
+            advice,
             exit: if let PartialRestoreError::Load(error) = error { error.exit() } else { Exit::Unexpected },
         }
     }
@@ -281,6 +295,16 @@ async fn list_keys(client: &Client, selection: &KeySelection) -> Result<Vec<Key>
         }
     }
     Ok(keys)
+}
+
+/// Returns the bytes of each key, by a command that takes no administrator.
+async fn memory_usages(client: &Client, keys: &[Key]) -> Result<Vec<u64>, ClientError> {
+    let usage = async |key: &Key| {
+        let words: [&[u8]; 3] = [b"MEMORY", b"USAGE", key.as_bytes()];
+        let reply = client.clone().with_db(key.db().number()).command(&words).await?.result;
+        Ok::<u64, ClientError>(if let Word::Integer(bytes) = reply { u64::try_from(bytes).unwrap_or(0) } else { 0 })
+    };
+    stream::iter(keys).map(usage).buffered(CONCURRENT_COMMANDS).try_collect().await
 }
 
 pub(super) fn ask_to_go_on() -> Result<(), CliError> {
