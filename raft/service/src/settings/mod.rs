@@ -37,6 +37,7 @@ use crate::{Node, NodeInner};
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a change of settings waits for nodes that do not have it yet.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(3);
+const FOLLOWING: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Following));
 
 /// Reads and changes the settings of the whole cluster: users, function libraries, eviction policy and namespaces.
 #[derive(Clone, Copy, Debug)]
@@ -192,14 +193,20 @@ impl<'a> SettingsHandle<'a> {
     ) -> Result<bool, RequestError> {
         self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
         let restore_attempt = self.node.modifiers.as_ref().and_then(|it| it.restore_attempt);
-        if restore_attempt.is_none() && !matches!(command, MetaCommand::RetireJob(_)) {
-            Box::pin(self.check_not_handed_over(deadline)).await?;
-        }
-        let command = match restore_attempt {
+        let following = if restore_attempt.is_none() && command.is_setting() {
+            Box::pin(self.cordon_open_to_settings(deadline)).await?
+        } else {
+            None
+        };
+        let command = match restore_attempt.or(following) {
             Some(attempt) => MetaCommand::ByRestore { attempt, command: command.into() },
             None => command,
         };
-        let (_, changed) = self.inner.router.change_map(command, deadline).await?;
+        let (_, changed) = match self.inner.router.change_map(command, deadline).await {
+            // A promotion has come between, and this client knows of no restore.
+            Err(RequestError::NotApplied(RequestRefusal::Restore(_))) if following.is_some() => return Err(FOLLOWING),
+            answered => answered?,
+        };
         // Nodes report once a second, so whoever holds the cordon waits only once, after lowering it.
         if changed && restore_attempt.is_none() {
             self.wait_for_map_propagation(deadline).await;
@@ -208,17 +215,17 @@ impl<'a> SettingsHandle<'a> {
     }
 
     /// A cluster that follows takes settings, to prepare for its clients. But one that has handed over still has clients
-    /// that do not know of that, and would lose what they set.
-    async fn check_not_handed_over(self, deadline: Instant) -> Result<(), RequestError> {
-        if !self.inner.ctx.with_cluster_map(ClusterMap::restore_cordon).is_following() {
-            return Ok(());
+    /// that do not know of that, and would lose what they set. Returns the number of the cordon, which the change must
+    /// name. `None`: this node knows of no following, and shard 0 refuses the change if one has begun by then.
+    async fn cordon_open_to_settings(self, deadline: Instant) -> Result<Option<u64>, RequestError> {
+        let cordon = self.inner.ctx.with_cluster_map(ClusterMap::restore_cordon);
+        if !cordon.is_following() {
+            return Ok(None);
         }
         let (node, mut calls) = (self.node.with_full_rights(), vec![RedisCall::get_checkpoint(PROMOTION_CHECKPOINT)]);
         match &node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body[..] {
-            [RedisReply::Bytes(marker)] if !marker.is_empty() => {
-                Err(RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Following)))
-            }
-            _ => Ok(()),
+            [RedisReply::Bytes(marker)] if !marker.is_empty() => Err(FOLLOWING),
+            _ => Ok(Some(cordon.number)),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, Revision};
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_state::entry::call::RedisReply;
@@ -17,6 +18,7 @@ use crate::sessions::SessionTtl;
 
 const BACKUP: u64 = 7;
 const IN_PROGRESS: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::InProgress));
+const FOLLOWING: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Following));
 const SUPERSEDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
 
 async fn start(host: &SimHost, holder: u64, is_renewal: bool) -> Result<u64, RestoreError> {
@@ -171,10 +173,24 @@ fn restore_evicts_nothing_and_neither_does_the_cluster_afterwards_if_it_fits() {
     }
 }
 
+#[test]
+fn change_of_settings_that_began_before_a_cordon_is_refused_although_a_standby_takes_settings() {
+    with_hosts(3, |hosts, _fabric| async move {
+        bootstrap(&hosts).await;
+        let node = &hosts[0].node;
+        node.require(Feature::Handovers, deadline()).await.expect("all nodes have it");
+        let cordon = MetaCommand::RestoreCordon(RestoreCordon { number: 1, holder: Some(CordonHolder::Replicator) });
+        node.inner.router.change_map(cordon, deadline()).await.expect("it serves");
+        // What a node sends that has not heard of the cordon.
+        let late = MetaCommand::SetEvictionPolicy(EvictionPolicy::AllKeysLru);
+        assert_eq!(node.inner.router.change_map(late, deadline()).await.err(), Some(FOLLOWING));
+        assert_eq!(node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, deadline()).await, Ok(true));
+    });
+}
+
 /// A cordon reaches the shards one by one, when a switch raises it and when a promotion lowers it.
 #[test]
 fn request_across_shards_is_refused_whole_while_one_of_them_follows() {
-    const FOLLOWING: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Following));
     for count in [3, 5] {
         with_hosts(count, |hosts, _fabric| async move {
             let [a, b, ..] = bootstrap(&hosts).await;

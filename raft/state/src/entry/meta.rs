@@ -130,6 +130,18 @@ pub struct RecordedNotifyFlags {
 layout!(struct RecordedNotifyFlags { version, letters });
 
 impl MetaCommand {
+    /// Whether the command changes what a restore or a replicator replaces.
+    pub fn is_setting(&self) -> bool {
+        matches!(
+            self,
+            Self::Users(_)
+                | Self::Libraries(_)
+                | Self::Namespaces(_)
+                | Self::SetEvictionPolicy(_)
+                | Self::SetNotifyFlags(_)
+        )
+    }
+
     pub fn as_seal(&self) -> Option<Seal> {
         if let Self::Seal(seal) | Self::AlignedSeal { seal, .. } = self { Some(*seal) } else { None }
     }

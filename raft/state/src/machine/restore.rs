@@ -2,10 +2,12 @@
 //! and of commits across shards, and in shard 0 the settings that the restore will replace. It evicts nothing
 //! meanwhile.
 //!
-//! A [replicator](crate::keyspace::following) has the same cordon, but its writes may cross shards, and settings stay
-//! open.
+//! A [replicator](crate::keyspace::following) has the same cordon, but its writes may cross shards. Since 0.6, a change
+//! of settings must name that cordon too, so that none which began before a switch is applied after its last mark.
 
 use std::sync::Arc;
+
+use steadfast_codec::types::ReleaseVersion;
 
 use super::ShardStateMachine;
 use crate::entry::call::RedisCall;
@@ -45,19 +47,13 @@ impl ShardStateMachine {
         if let MetaCommand::ByRestore { attempt, command } = command {
             return self.restore_cordon().admit(Some(*attempt)).map(|()| &**command);
         }
-        let is_setting = matches!(
-            command,
-            MetaCommand::Users(_)
-                | MetaCommand::Libraries(_)
-                | MetaCommand::Namespaces(_)
-                | MetaCommand::SetEvictionPolicy(_)
-                | MetaCommand::SetNotifyFlags(_)
-        );
-        let is_cordoned_off = is_setting && self.restore_cordon().is_restoring()
+        let cordon = self.restore_cordon();
+        let guards_settings = cordon.is_restoring() || ReleaseVersion::V0_6 <= self.meta.release();
+        let is_cordoned_off = command.is_setting() && guards_settings
             || matches!(command, MetaCommand::ScheduleFlush(_) | MetaCommand::Restore(_));
         // A data shard only gets copies of what shard 0 has admitted.
         if is_cordoned_off && !self.meta.shards().is_empty() {
-            self.restore_cordon().admit(None)?;
+            cordon.admit(None)?;
         }
         Ok(command)
     }
