@@ -291,6 +291,9 @@ fn recovery_and_start_say_when_a_node_gets_more_than_its_memory_max() {
     expect(&cluster, 0, &format!("{plan} --plan"), (0, "will hold 9.5MiB, MORE THAN ITS memory_max of 8.0MiB"));
     let recover = format!("{plan} --confirm $({plan} --plan -o raw)");
     expect(&cluster, 0, &recover, (9, "add --allow-eviction"));
+    let raised =
+        format!("echo 'memory_limit = \"1GiB\"' > raised.toml; {plan} --config raised.toml --confirm 12345678");
+    expect(&cluster, 0, &raised, (9, "the recovery was not confirmed"));
     expect(&cluster, 0, &format!("{recover} --allow-eviction"), (0, "the only node of a new cluster"));
     cluster.nodes[0].start();
     let warning = "this node holds 9.5MiB of data, and its memory_max is 8.0MiB";

@@ -49,7 +49,7 @@ const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast-cli", "client rdb"),
     ("steadfast-cluster", "client codec io raft state sys"),
     ("steadfast-config", "client codec io raft sys"),
-    ("steadfast-data", "backup cli client codec io raft rdb service state sys"),
+    ("steadfast-data", "backup cli client codec config io raft rdb service state sys"),
     ("steadfast-dev", "cli client codec server sys"),
     ("steadfast-io", "codec sys"),
     ("steadfast-jepsen", "cli"),

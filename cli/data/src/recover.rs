@@ -17,6 +17,7 @@ use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::style::TerminalStyle;
 use steadfast_client::api::units::format_size;
 use steadfast_codec::types::{ClusterId, LogTime, ShardId};
+use steadfast_config::configured_memory_max;
 use steadfast_raft::node::directory::memory_max::read_memory_max;
 use steadfast_raft::node::directory::recovered::{FORMER_DIRECTORY, RecoveredDirectory, move_recovered_files};
 use steadfast_state::machine::ShardStateMachine;
@@ -44,6 +45,9 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
             advice: format!("start the node; to recover again, first move {FORMER_DIRECTORY} out of that directory"),
         });
     }
+    let configured = configured_memory_max(args.config.clone())
+        .map_err(|error| CliError::usage(error.to_string(), "fix that setting, then repeat the command"))?;
+    let memory_bytes_max = configured.or_else(|| read_memory_max(data));
     let cluster = StoppedCluster::open(&args.data, true)?;
     let (mut meta, old) = (cluster.require_meta()?.clone(), cluster.first_node());
     let old_map = Arc::clone(meta.cluster_map());
@@ -58,10 +62,10 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
         )
     })?;
     if args.plan {
-        return Ok(CliCommandResult::Backup(plan(&cluster, data, answering().await)?));
+        return Ok(CliCommandResult::Backup(plan(&cluster, memory_bytes_max, answering().await)?));
     }
     check_none_answers(&answering().await)?;
-    let plan = plan(&cluster, data, Vec::new())?;
+    let plan = plan(&cluster, memory_bytes_max, Vec::new())?;
     print_stderr(&format!("{}\n", plan.to_table(TerminalStyle::for_stdout(true))));
     if !args.allow_eviction {
         check_room(&plan)?;
@@ -78,7 +82,11 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
     Ok(CliCommandResult::Backup(recovered))
 }
 
-fn plan(cluster: &StoppedCluster, data: &Path, answering: Vec<String>) -> Result<BackupOutput, CliError> {
+fn plan(
+    cluster: &StoppedCluster,
+    memory_bytes_max: Option<u64>,
+    answering: Vec<String>,
+) -> Result<BackupOutput, CliError> {
     let map = cluster.require_meta()?.cluster_map();
     let node = cluster.first_node().node;
     let (mut memory_bytes, mut memory_bytes_before) = (0, 0);
@@ -91,7 +99,6 @@ fn plan(cluster: &StoppedCluster, data: &Path, answering: Vec<String>) -> Result
     });
     let sources = sources.map_err(unchanged)?;
     let cluster = cluster.first_node().cluster.to_string();
-    let memory_bytes_max = read_memory_max(data);
     Ok(BackupOutput::RecoveryPlan { cluster, sources, memory_bytes, memory_bytes_before, memory_bytes_max, answering })
 }
 
@@ -102,12 +109,13 @@ fn check_room(plan: &BackupOutput) -> Result<(), CliError> {
     {
         return Err(CliError::Refused {
             what: format!(
-                "the node would get {}, and its memory_max was {}",
+                "the node would get {}, and its memory_max is {}",
                 format_size(memory_bytes),
                 format_size(max)
             ),
-            advice: "raise memory_limit or memory_max in the node's settings, so that nothing is evicted, then add \
- --allow-eviction; or save the data with `steadfast backup --data`, and restore it to a larger cluster"
+            advice: "raise memory_limit or memory_max in the node's settings, and name that file with --config, or set \
+                     STEADFAST_MEMORY_LIMIT; or save the data with `steadfast backup --data`, and restore it to a larger \
+                     cluster; or add --allow-eviction"
                 .to_owned(),
         });
     }

@@ -88,7 +88,7 @@ pub enum BackupOutput {
         memory_bytes: u64,
         /// The part of `memory_bytes` that is of the node's own replicas.
         memory_bytes_before: u64,
-        /// The `memory_max` that the node last ran with, if it is known.
+        /// The `memory_max` of the node's settings, or else the one that it last ran with, if that is known.
         memory_bytes_max: Option<u64>,
         /// Why the recovery would be refused: a line for each node that is not lost.
         answering: Vec<String>,

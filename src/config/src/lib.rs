@@ -10,6 +10,7 @@
 //! because images and scripts set some that are not meant for us.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 pub use self::check::read_token_file;
 pub use self::derived::{PipelineOrder, RedisTimeout, TlsSettings};
@@ -50,6 +51,13 @@ impl ValidatedConfig {
         let format = sources.as_ref().ok().and_then(|it| it.log_format().ok());
         (sources.and_then(|it| it.validate()), format.unwrap_or_default())
     }
+}
+
+/// Returns the `memory_max` that follows from a settings file and this process's variables, if they set a limit. The
+/// other settings are not checked.
+pub fn configured_memory_max(file: Option<PathBuf>) -> Result<Option<u64>, ConfigError> {
+    let layer = ServerFlags { config: file, ..ServerFlags::default() }.merge(std::env::vars_os())?;
+    Sources { layer, container_bytes: None }.memory_max()
 }
 
 impl ServerFlags {

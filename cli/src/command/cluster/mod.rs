@@ -159,7 +159,11 @@ pub struct RecoverCliArgs {
     #[arg(long)]
     pub assume_lost: bool,
 
-    /// Go on although the node would get more data than the memory_max that it last ran with
+    /// Take the node's memory limit from this settings file or the environment, as `start` does [default: its last limit]
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+
+    /// Go on although the node would get more data than its memory_max
     #[arg(long)]
     pub allow_eviction: bool,
 }
