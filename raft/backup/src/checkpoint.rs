@@ -84,7 +84,7 @@ pub struct StagedFile {
     pub is_clearing: bool,
 }
 
-/// What a replicator tells a promotion. Earlier releases would refuse these fields in the checkpoint.
+/// What a replicator tells a promotion or a switch. Earlier releases would refuse these fields in the checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicatorNote {
     /// The holder of the checkpoint who has written this.
@@ -93,6 +93,9 @@ pub struct ReplicatorNote {
     pub mark_interval_ms: Option<u64>,
     /// Whether nothing listens at the port of the followed Redis, and all that came from there has been applied.
     pub is_source_gone: bool,
+    /// Whether a standby's last mark was a slow copy of whole shards. The source may have dropped that mark meanwhile.
+    #[serde(default)]
+    pub is_slow_copy: bool,
 }
 
 /// What a restore has in its checkpoint: a number that it has drawn, the count of its batches, and its staging key.

@@ -29,7 +29,7 @@ use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::replayer::{Ending, Replayer};
-use super::standby::{ClusterPair, StandbyError, apply_next_mark, apply_staged, name_standby};
+use super::standby::{ClusterPair, QUICK_MARK, StandbyError, apply_next_mark, apply_staged, name_standby};
 use crate::environment::{random_number, say, wall_ms};
 use crate::jobs::JobReporter;
 use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
@@ -37,9 +37,10 @@ use crate::outage::Outage;
 use crate::stream::StreamFlags;
 
 const MARKER_PREFIX: &str = "handed over to ";
-/// The source is closed only once a mark has taken less than this, or so many have been taken.
-const QUICK_MARK: Duration = Duration::from_secs(1);
+/// The source is closed once a mark has been quick, or so many have been taken.
 const CATCH_UP_MARKS_MAX: usize = 10;
+/// After so many slow copies of whole shards, the last mark would be one too.
+const SLOW_COPIES_MAX: usize = 2;
 /// A running stream brings a mark at least every 30 s.
 const MARK_WAIT_MAX: Duration = Duration::from_secs(40);
 
@@ -134,26 +135,39 @@ impl Handover {
             say("waiting for the standby to catch up");
         }
         if !seen.is_ending && self.standby.has_live_replicator(&seen).await? {
-            let behind = || {
-                refusal(
-                    "the standby's stream brings no new mark".to_owned(),
-                    "read its log, or let its first copy finish",
-                )
-            };
-            return self.standby.wait_for_mark(&seen, MARK_WAIT_MAX).await?.map(drop).ok_or_else(behind);
+            return self.wait_for_changes(seen).await;
         }
         let position = seen.position.clone();
         let mut replayer = Replayer::attach(self.standby.clone(), Some(&seen), &seen.source, position, false).await?;
         replayer.cluster = self.standby.clone();
         apply_staged(&mut replayer).await?;
+        let mut slow_copies = 0;
         for _ in 0..CATCH_UP_MARKS_MAX {
             let started = Instant::now();
             self.apply_mark(&mut replayer).await?;
-            if started.elapsed() < QUICK_MARK {
+            slow_copies += usize::from(replayer.note.is_slow_copy);
+            if started.elapsed() < QUICK_MARK || slow_copies == SLOW_COPIES_MAX {
                 break;
             }
         }
-        Ok(())
+        if replayer.note.is_slow_copy { Err(marks_are_dropped()) } else { Ok(()) }
+    }
+
+    /// Waits until the running stream brings a mark that is no slow copy, and so shows that the source keeps its marks.
+    async fn wait_for_changes(&self, mut seen: Checkpoint) -> Result<(), CliError> {
+        let behind = || {
+            refusal(
+                "the standby's stream brings no new mark".to_owned(),
+                "read its log, or let its copy of all keys finish",
+            )
+        };
+        for _ in 0..SLOW_COPIES_MAX {
+            seen = self.standby.wait_for_mark(&seen, MARK_WAIT_MAX).await?.ok_or_else(behind)?;
+            if !self.standby.note_of(&seen).await?.is_slow_copy {
+                return Ok(());
+            }
+        }
+        Err(marks_are_dropped())
     }
 
     async fn apply_mark(&self, replayer: &mut Replayer) -> Result<(), StandbyError> {
@@ -227,6 +241,15 @@ impl Handover {
 
 fn refusal(what: String, advice: &str) -> CliError {
     CliError::Refused { what, advice: advice.to_owned() }
+}
+
+fn marks_are_dropped() -> CliError {
+    refusal(
+        "the source keeps dropping its marks, so the switch would copy all keys while neither cluster takes writes"
+            .to_owned(),
+        "give its nodes more memory_limit, or lessen its writes, and repeat the command; or stop the writers, let the \
+         standby catch up, and run `steadfast cluster promote` there",
+    )
 }
 
 fn interrupted(why: &dyn std::fmt::Display) -> CliError {

@@ -34,6 +34,8 @@ use crate::outage::{Outage, is_hopeless};
 use crate::stop::StopRequest;
 use crate::stream::{DownloadError, StreamFlags, download};
 
+/// A switch can afford a mark that takes less than this, while neither cluster takes writes.
+pub(super) const QUICK_MARK: Duration = Duration::from_secs(1);
 const PIECE_BYTES: u64 = 512 << 10;
 const PIECES_MAX: u16 = 128;
 /// A staged file takes memory that no limit of the standby counts.
@@ -298,8 +300,15 @@ async fn replay_file(replayer: &mut Replayer, mut file: File, checked: &CheckedB
     let staged = position_of(&replayer.checkpoint).staged;
     let mut calls_before = staged.map_or(0, |it| it.applied_calls);
     batches.skip(calls_before)?;
+    let (started, mut is_copy) = (Instant::now(), !checked.summary.is_increment());
     loop {
         let FileBatch { mut calls, making_room, applied_calls, is_clearing, is_last } = batches.next_batch()?;
+        is_copy |= is_clearing;
+        // The note precedes the mark, so that a switch never sees the mark without it.
+        let note = ReplicatorNote { is_slow_copy: is_copy && QUICK_MARK <= started.elapsed(), ..replayer.note };
+        if is_last && note != replayer.note {
+            replayer.leave_note(note).await?;
+        }
         if is_last && staged.is_some() {
             calls.extend((1..=PIECES_MAX).map(|number| RedisCall::set_checkpoint(number, Bytes::new(), None)));
         }

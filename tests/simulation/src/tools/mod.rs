@@ -4,12 +4,14 @@
 use std::fs;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use futures_util::future::join;
+use tokio::time::{sleep, timeout};
 
 use self::drills::Drill;
 use self::process::ToolHost;
 use self::site::Site;
 use crate::seeds::{run_seeds, simulate_or_explain};
+use crate::value::Value;
 
 mod drills;
 pub(crate) mod process;
@@ -104,6 +106,39 @@ fn a_stream_removes_no_file_while_the_cluster_is_empty() {
             timeout(Duration::from_secs(6), host.run("first", &stream, None)).await.expect_err("a stream runs on");
             assert_eq!(backup.exists(), is_kept, "after {command}");
         }
+    };
+    assert_eq!(simulate_or_explain(1, run), Ok(()));
+}
+
+#[test]
+fn a_switch_leaves_the_source_open_until_changes_have_followed_a_slow_copy() {
+    let run = async || {
+        let first = Site::start("seed=1 segment_bytes=16777216").await;
+        let second = Site::start("seed=2 segment_bytes=16777216").await;
+        // Each key takes a batch, and each batch a sync.
+        for number in 0..20 {
+            first.commands(&[format!("SETRANGE key{number} 400000 x")]).await;
+        }
+        second.clients.cluster.machines[0].hardware.disk.set_sync_latency(Duration::from_millis(150));
+        let sites = [("first", &first), ("second", &second)];
+        let (service, operator) = (ToolHost::new(1, 0.0, &sites), ToolHost::new(2, 0.0, &sites));
+        let stream = ["stream", "--to", "http://second", "--every", "30s"];
+        let cut_over = ["stream", "--to", "http://second", "--cut-over"];
+        let switch = async {
+            while second.commands(&["DBSIZE"]).await == [Value::Int(0)] {
+                sleep(Duration::from_millis(50)).await;
+            }
+            let write = async {
+                sleep(Duration::from_secs(15)).await;
+                first.try_commands(&["SET late 1"]).await
+            };
+            let (ended, written) = join(Box::pin(operator.run("first", &cut_over, None)), Box::pin(write)).await;
+            assert!(written.is_some(), "the source was closed right after the copy");
+            assert_eq!(ended, Some(Ok(())));
+        };
+        let (ended, ()) = join(Box::pin(service.run("first", &stream, None)), Box::pin(switch)).await;
+        assert_eq!(ended, Some(Ok(())));
+        assert!(second.commands(&["EXISTS late"]).await == [Value::Int(1)], "the standby lacks a write");
     };
     assert_eq!(simulate_or_explain(1, run), Ok(()));
 }
