@@ -183,7 +183,14 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     client.record_backup(StoredBackup { taken_at_ms: 1_798_000_000_000 }).await?;
     let (kind, place) = (JobKind::Backup, "an example".to_owned());
     client
-        .report_job(&JobReportRequest { kind, place, keep_ms: None, archived: false, taken_at_ms: 1_798_000_000_000 })
+        .report_job(&JobReportRequest {
+            kind,
+            place,
+            keep_ms: None,
+            archived: false,
+            taken_at_ms: 1_798_000_000_000,
+            copying: false,
+        })
         .await?;
     for job in client.jobs().await?.jobs.iter().filter(|it| it.place == "an example") {
         client.retire_job(job.id).await?;

@@ -1,5 +1,6 @@
 //! Tells a cluster what a job has stored, so that it notices when the job stops (decision 50).
 
+use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
@@ -7,14 +8,14 @@ use steadfast_client::api::backup::StoredBackup;
 use steadfast_client::api::jobs::{JobKind, JobReportRequest, JobView};
 use steadfast_client::{Client, ClientError};
 use steadfast_state::entry::jobs::PLACE_BYTES_MAX;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::archive::is_in_s3;
 use crate::environment::say;
 use crate::load::cluster::is_of_older_node;
 use crate::pending::directory_of;
 
-const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub(crate) struct JobReporter {
@@ -24,6 +25,8 @@ pub(crate) struct JobReporter {
     keep_ms: Option<u64>,
     is_archived: bool,
     reported_at: Option<Instant>,
+    /// 0: this process has stored no mark.
+    last_mark_ms: u64,
 }
 
 /// Returns the name of a directory or a folder in S3, however it was typed.
@@ -37,7 +40,15 @@ pub(crate) fn name_of_place(place: &Path) -> String {
 
 impl JobReporter {
     fn new(client: &Client, kind: JobKind, place: String) -> Self {
-        Self { client: client.clone(), kind, place, keep_ms: None, is_archived: false, reported_at: None }
+        Self {
+            client: client.clone(),
+            kind,
+            place,
+            keep_ms: None,
+            is_archived: false,
+            reported_at: None,
+            last_mark_ms: 0,
+        }
     }
 
     pub(crate) fn of_archive(client: &Client, kind: JobKind, place: &Path, keep_ms: Option<u64>) -> Self {
@@ -54,16 +65,20 @@ impl JobReporter {
         Self::new(source, JobKind::Standby, format!("cluster {standby_id}"))
     }
 
-    /// Returns the cluster's jobs, of which an older release knows none.
-    pub(crate) async fn report(&self, taken_at_ms: u64) -> Result<Vec<JobView>, ClientError> {
-        let report = JobReportRequest {
+    fn request(&self, taken_at_ms: u64) -> JobReportRequest {
+        JobReportRequest {
             kind: self.kind,
             place: self.place.clone(),
             keep_ms: self.keep_ms,
             archived: self.is_archived,
             taken_at_ms,
-        };
-        match self.client.report_job(&report).await {
+            copying: false,
+        }
+    }
+
+    /// Returns the cluster's jobs, of which an older release knows none.
+    pub(crate) async fn report(&self, taken_at_ms: u64) -> Result<Vec<JobView>, ClientError> {
+        match self.client.report_job(&self.request(taken_at_ms)).await {
             Err(error) if is_of_older_node(&error) && self.kind == JobKind::Standby => Ok(Vec::new()),
             Err(error) if is_of_older_node(&error) => {
                 self.client.record_backup(StoredBackup { taken_at_ms }).await.map(|()| Vec::new())
@@ -74,12 +89,33 @@ impl JobReporter {
 
     /// Reports a stream's mark, if it is time for that or the mark `is_last`.
     pub(crate) async fn after_mark(&mut self, taken_at_ms: u64, is_last: bool) {
+        self.last_mark_ms = taken_at_ms;
         if !is_last && self.reported_at.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
             return;
         }
         self.reported_at = Some(Instant::now());
         if let Err(error) = self.report(taken_at_ms).await {
             say(&format!("warning: the cluster may not know of the last mark: {error}"));
+        }
+    }
+
+    /// Runs the `copy` of a stream's next mark. If that takes long, the cluster hears of it whenever it `is_advancing`.
+    pub(crate) async fn during<T>(&self, copy: impl Future<Output = T>, is_advancing: impl AsyncFn() -> bool) -> T {
+        tokio::select! {
+            biased;
+            done = copy => done,
+            never = Box::pin(self.report_copy(is_advancing)) => match never {},
+        }
+    }
+
+    async fn report_copy(&self, is_advancing: impl AsyncFn() -> bool) -> Infallible {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            if is_advancing().await {
+                // The report of the mark warns if the cluster takes none.
+                let report = JobReportRequest { copying: true, ..self.request(self.last_mark_ms) };
+                drop(self.client.report_job(&report).await);
+            }
         }
     }
 

@@ -33,6 +33,10 @@ impl Outage {
         self.since.get_or_insert_with(Instant::now).elapsed()
     }
 
+    pub(crate) fn has_begun(&self) -> bool {
+        self.since.is_some()
+    }
+
     pub(crate) fn end(&mut self) {
         self.since.take().inspect(|since| say(&format!("going on after {:.1} s", since.elapsed().as_secs_f64())));
     }

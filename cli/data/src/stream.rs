@@ -151,7 +151,10 @@ impl StreamFlags {
                 say("warning: files of the stream have been removed; taking a new backup");
                 generation = None;
             }
-            let (name, file) = match self.store_next(client, &archive, generation).await {
+            // A download or an upload that stalls fails by itself.
+            let is_first_try = !outage.has_begun() && !store_outage.has_begun();
+            let next = Box::pin(self.store_next(client, &archive, generation));
+            let (name, file) = match job.during(next, async || is_first_try).await {
                 Ok(Some(stored)) => stored,
                 Ok(None) => {
                     generation = None;

@@ -39,6 +39,9 @@ pub struct JobReportRequest {
     pub archived: bool,
     /// The instant of the backup or mark, in Unix milliseconds.
     pub taken_at_ms: u64,
+    /// Whether a stream or standby only says that it is still copying its next mark. The instant is that of its last, or 0.
+    #[serde(default)]
+    pub copying: bool,
 }
 
 /// The response to `GET /v1/jobs`, and to changes of jobs.
@@ -66,7 +69,7 @@ pub struct JobView {
     pub protects_until_ms: u64,
     /// How long ago that was, in milliseconds.
     pub lag_ms: u64,
-    /// The instants of its last 32 backups, or of its last mark, ascending, in Unix milliseconds.
+    /// The instants of its last 32 backups, or of its last mark or report of a copy, ascending, in Unix milliseconds.
     pub runs_ms: Vec<u64>,
     /// The time between two backups, in milliseconds, once they have shown a schedule.
     pub interval_ms: Option<u64>,

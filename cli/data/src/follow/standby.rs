@@ -26,8 +26,8 @@ use tokio::time::Instant;
 
 use super::file_batches::{FileBatch, FileBatches};
 use super::replayer::Replayer;
-use crate::environment::{build_client, say};
-use crate::jobs::JobReporter;
+use crate::environment::{build_client, say, wall_ms};
+use crate::jobs::{JobReporter, REPORT_INTERVAL};
 use crate::load::BATCH_CALLS;
 use crate::load::cluster::{LoadError, TargetCluster};
 use crate::outage::{Outage, is_hopeless};
@@ -195,7 +195,10 @@ async fn replay_marks(
     let (mut outage, mut is_first) = (Outage::default(), true);
     loop {
         let (started, is_last) = (Instant::now(), stop.is_made());
-        let summary = match apply_next_mark(&pair.source, &mut replayer).await {
+        let is_first_try = !outage.has_begun();
+        let is_advancing = async || is_first_try && has_recent_checkpoint(&pair.standby).await;
+        let applied = job.during(Box::pin(apply_next_mark(&pair.source, &mut replayer)), is_advancing).await;
+        let summary = match applied {
             Err(StandbyError::Source(error)) if error.is_transient() => {
                 if is_hopeless(&error, outage.pause(&format!("the source has failed: {error}")).await) {
                     return Err(StandbyError::Source(error));
@@ -218,6 +221,12 @@ async fn replay_marks(
         }
         replayer.beat_during(stop.wait_until(started + every)).await?;
     }
+}
+
+/// Whether a standby takes batches. Its replicator waits through an outage without failing.
+async fn has_recent_checkpoint(standby: &Client) -> bool {
+    let checkpoint = TargetCluster::new(standby.clone()).checkpoint().await.unwrap_or(None);
+    checkpoint.is_some_and(|it| Duration::from_millis(wall_ms().abs_diff(it.written_at_ms)) < REPORT_INTERVAL)
 }
 
 /// Sets a mark at the source, and brings the standby there.

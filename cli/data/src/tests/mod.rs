@@ -199,6 +199,20 @@ fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_im
 }
 
 #[test]
+fn a_stream_that_reports_a_copy_is_as_far_behind_but_not_overdue() {
+    run_test_without_token(1, async |connection, node| {
+        node.require(Feature::Jobs, deadline()).await.unwrap();
+        let mark_ms = node.wall_ms() - 120_000;
+        for (taken_at_ms, copying) in [(mark_ms, false), (0, true)] {
+            let report = json!({ "kind": "stream", "place": "/a", "keep_ms": null, "taken_at_ms": taken_at_ms, "copying": copying });
+            post(connection, "/v1/jobs", report).await;
+            let job = node.admin().jobs().remove(0);
+            assert_eq!((job.record.protects_until, job.is_overdue), (LogTime(mark_ms), !copying));
+        }
+    });
+}
+
+#[test]
 fn a_restore_brings_back_the_notification_setting() {
     let (mut backup, flags) = (Bytes::new(), NotifyFlags::parse(b"Ex").unwrap());
     run_test_without_token(1, async |connection, node| {

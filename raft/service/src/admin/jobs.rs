@@ -15,6 +15,8 @@ use super::AdminHandle;
 
 /// No job is overdue sooner: a stream sets a mark at least every 30 s, and reports every 15 s.
 const LAG_MS_MIN: u64 = 60_000;
+/// A stream that is still copying may be this far behind. By then the nodes have dropped its mark, and it cannot catch up.
+const COPYING_LAG_MS_MAX: u64 = 600_000;
 /// Backups that follow each other more quickly come from a loop, not from a schedule.
 const INTERVAL_MS_MIN: u64 = 50_000;
 /// A retention is seldom typed by hand.
@@ -37,13 +39,15 @@ pub struct JobStatus {
 }
 
 impl JobStatus {
-    fn of(id: u64, record: &JobRecord, now_ms: u64) -> Self {
+    /// `advanced_at`: when the job last had a mark, or said that it was copying one.
+    fn of(id: u64, record: &JobRecord, advanced_at: LogTime, now_ms: u64) -> Self {
         let interval_ms = scheduled_interval_ms(record);
+        let is_advancing = now_ms.saturating_sub(advanced_at.0) <= LAG_MS_MIN;
         let lag_ms_max = match record.job.kind {
             JobKind::Backup => interval_ms
                 .map(|ms| ms.saturating_mul(2).max(LAG_MS_MIN))
                 .or(record.job.keep_ms.map(|ms| UNSCHEDULED_LAG_MS_MIN.max(ms / 2))),
-            JobKind::Stream | JobKind::Standby => Some(LAG_MS_MIN),
+            JobKind::Stream | JobKind::Standby => Some(if is_advancing { COPYING_LAG_MS_MAX } else { LAG_MS_MIN }),
         };
         let lag_ms = now_ms.saturating_sub(record.protects_until.0);
         Self { id, record: record.clone(), interval_ms, lag_ms, is_overdue: lag_ms_max.is_some_and(|max| max < lag_ms) }
@@ -70,7 +74,11 @@ impl<'a> AdminHandle<'a> {
     /// Returns the jobs by ascending id, as far as this node knows.
     pub fn jobs(self) -> Vec<JobStatus> {
         let (table, now_ms) = (self.inner.ctx.routing_table(), self.node.wall_ms());
-        table.cluster_map().jobs().by_id().iter().map(|(id, record)| JobStatus::of(*id, record, now_ms)).collect()
+        let status = |(id, record): (&u64, &JobRecord)| {
+            let advanced_at = self.time_of_data(record.runs.last().copied().unwrap_or_default());
+            JobStatus::of(*id, record, advanced_at, now_ms)
+        };
+        table.cluster_map().jobs().by_id().iter().map(status).collect()
     }
 
     /// Records that a job has stored a backup or a mark. Returns the job's id, unless the table is full.
@@ -87,6 +95,24 @@ impl<'a> AdminHandle<'a> {
             self.inner.router.change_map(MetaCommand::JobReported(report), deadline).await?;
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
             Ok(table.cluster_map().jobs().find(&job).map(|(id, _)| id))
+        })
+    }
+
+    /// Records that a known stream or standby is still copying the mark after `last_mark`.
+    pub fn report_copy(
+        self,
+        job: Job,
+        last_mark: LogTime,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            self.node.require(Feature::Jobs, deadline).await?;
+            let table = self.node.settings().routing_table_linearizable(deadline).await?;
+            let known = table.cluster_map().jobs().find(&job).map(|(_, record)| record.protects_until);
+            let Some(known) = known.filter(|_| job.kind != JobKind::Backup) else { return Ok(()) };
+            let protects_until = known.max(self.time_of_data(last_mark));
+            let report = JobReport { job, taken_at: LogTime(self.node.wall_ms()), protects_until };
+            self.inner.router.change_map(MetaCommand::JobReported(report), deadline).await.map(drop)
         })
     }
 
@@ -149,11 +175,21 @@ mod tests {
     fn a_job_is_overdue_once_it_has_missed_two_backups_or_a_minute_of_marks() {
         let is_overdue = |kind, hours: &[u64], lag_ms| {
             let record = record_of(kind, None, hours.iter().map(|it| it * HOUR_MS));
-            JobStatus::of(1, &record, record.protects_until.0 + lag_ms).is_overdue
+            JobStatus::of(1, &record, record.protects_until, record.protects_until.0 + lag_ms).is_overdue
         };
         assert_eq!([0, 1].map(|ms| is_overdue(JobKind::Stream, &[1], LAG_MS_MIN + ms)), [false, true]);
         assert_eq!([0, 1].map(|ms| is_overdue(JobKind::Backup, &[1, 2, 3], 2 * HOUR_MS + ms)), [false, true]);
         assert!(!is_overdue(JobKind::Backup, &[1], 1_000 * HOUR_MS));
-        assert!(JobStatus::of(1, &record_of(JobKind::Backup, Some(96 * HOUR_MS), [0]), 49 * HOUR_MS).is_overdue);
+        assert!(
+            JobStatus::of(1, &record_of(JobKind::Backup, Some(96 * HOUR_MS), [0]), LogTime(0), 49 * HOUR_MS).is_overdue
+        );
+    }
+
+    #[test]
+    fn a_stream_that_copies_is_overdue_once_it_falls_silent_or_has_lost_its_mark() {
+        let record = record_of(JobKind::Stream, None, [0]);
+        let is_overdue = |advanced_ms, now_ms| JobStatus::of(1, &record, LogTime(advanced_ms), now_ms).is_overdue;
+        assert_eq!([0, 1].map(|ms| is_overdue(100_000, 100_000 + LAG_MS_MIN + ms)), [false, true]);
+        assert_eq!([0, 1].map(|ms| is_overdue(COPYING_LAG_MS_MAX, COPYING_LAG_MS_MAX + ms)), [false, true]);
     }
 }

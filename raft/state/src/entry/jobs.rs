@@ -44,7 +44,7 @@ pub struct JobReport {
 pub struct JobRecord {
     pub job: Job,
     pub protects_until: LogTime,
-    /// The instants of the job's last backups, or of its last mark, ascending.
+    /// The instants of the job's last backups, or of its last mark or report of a copy, ascending.
     pub runs: Vec<LogTime>,
     /// The last unusually long times between two backups, such as nights and weekends, of which `runs` has too few.
     pub pauses_ms: Vec<u64>,

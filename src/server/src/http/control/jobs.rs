@@ -28,7 +28,7 @@ pub(in crate::http) async fn report_job(
     _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let (JobReportRequest { kind, place, keep_ms, archived, taken_at_ms }, deadline) =
+    let (JobReportRequest { kind, place, keep_ms, archived, taken_at_ms, copying }, deadline) =
         setting::read_json_request(app, request, EXAMPLE).await?;
     if PLACE_BYTES_MAX < place.len() || place.contains(char::is_control) {
         let detail = format!("a place has at most {PLACE_BYTES_MAX} bytes, and no control characters");
@@ -39,13 +39,13 @@ pub(in crate::http) async fn report_job(
         wire::JobKind::Stream => JobKind::Stream,
         wire::JobKind::Standby => JobKind::Standby,
     };
-    let recorded = app
-        .node
-        .admin()
-        .report_job(Job { kind, place, keep_ms, is_archived: archived }, LogTime(taken_at_ms), deadline)
-        .await;
-    let id = recorded.map_err(|it| request_error_to_problem(&it, RequestKind::Write, &app.node.status().cluster()))?;
-    if id.is_none() {
+    let (job, taken_at) = (Job { kind, place, keep_ms, is_archived: archived }, LogTime(taken_at_ms));
+    let had_room = if copying {
+        app.node.admin().report_copy(job, taken_at, deadline).await.map(|()| true)
+    } else {
+        app.node.admin().report_job(job, taken_at, deadline).await.map(|id| id.is_some())
+    };
+    if !had_room.map_err(|it| request_error_to_problem(&it, RequestKind::Write, &app.node.status().cluster()))? {
         let detail = format!("the cluster has {JOBS_MAX} jobs, and takes no more");
         return Err(ErrorCode::NameInUse.with_hint(detail, "retire one of those that `steadfast job list` shows"));
     }
