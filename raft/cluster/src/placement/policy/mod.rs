@@ -3,7 +3,7 @@
 //!
 //! In this order, each only where nothing before it is left to do:
 //!
-//! 1. The meta shard has 5 voters, or 3 where there are fewer than 5 nodes.
+//! 1. The meta shard has 5 voters, or 3 where there are fewer than 5 nodes. A drained node counts while it is up.
 //! 2. Replicas leave nodes that leave: to the heir, if there is one. See [`evacuation`].
 //! 3. Every shard has as many replicas as the map asks for, or the greatest odd number that the nodes allow.
 //! 4. Two shards that are to be merged come to the same nodes.
@@ -291,7 +291,12 @@ impl<'a> PlacementPlannerState<'a> {
         let old = self.target_nodes.get(&shard).filter(|_| !self.is_changing(shard))?;
         let active = self.active_node_count();
         let least = if active.max(old.len()) < REPLICAS_MIN { 1 } else { REPLICAS_MIN };
-        let wanted = if META_VOTERS_MAX <= active { META_VOTERS_MAX } else { least };
+        // Every node has a replica of this shard anyway, so a drained one can vote without getting another.
+        let is_drained = |node: &NodeId| self.phase(*node) == Some(NodePhase::Draining);
+        let drained = self.map.nodes().keys().copied().filter(|it| is_drained(it) && self.cluster_state.is_fit(*it));
+        let drained: Vec<NodeId> = drained.collect();
+        let has_enough_nodes = least == REPLICAS_MIN && META_VOTERS_MAX <= active + drained.len();
+        let wanted = if has_enough_nodes { META_VOTERS_MAX } else { least };
         let mut new: Vec<NodeId> = old.iter().copied().filter(|node| !self.is_leaving(*node)).collect();
         while wanted < new.len() {
             let spare = |node: &&NodeId| {
@@ -303,7 +308,8 @@ impl<'a> PlacementPlannerState<'a> {
             new.retain(|node| *node != spare);
         }
         while new.len() < wanted {
-            let Some(taker) = self.best_target_node(shard, &new) else { break };
+            let drained_taker = drained.iter().copied().find(|node| has_enough_nodes && !new.contains(node));
+            let Some(taker) = self.best_target_node(shard, &new).or(drained_taker) else { break };
             new.push(taker);
         }
         if new.len() < least {

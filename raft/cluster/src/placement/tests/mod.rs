@@ -354,13 +354,28 @@ fn drained_node_keeps_its_replicas_and_gets_no_new_ones() {
     assert!(cluster.plan_and_begin(MembershipRequest::Drain { node: NodeId(4) }).is_some());
     assert!(cluster.plan_and_begin(MembershipRequest::Drain { node: NodeId(4) }).is_none(), "it is drained already");
     let has = |cluster: &PlacementTestCluster| {
-        let replicas = cluster.map.shards().values().flat_map(|it| it.replicas.clone());
+        let replicas = cluster.map.shards().values().skip(1).flat_map(|it| it.replicas.clone());
         replicas.filter(|it| it.node() == NodeId(4)).collect::<BTreeSet<_>>()
     };
     let before = has(&cluster);
     cluster.add_node_in_zone("");
     cluster.run_until_stable();
     assert!(has(&cluster).is_subset(&before));
+}
+
+#[test]
+fn meta_shard_has_five_voters_while_a_drained_fifth_node_is_up() {
+    let mut cluster = PlacementTestCluster::new(5, 2);
+    let voters = |cluster: &mut PlacementTestCluster| {
+        cluster.run_until_stable();
+        cluster.map.shards()[&ShardId::META].replicas.len()
+    };
+    assert!(cluster.plan_and_begin(MembershipRequest::Drain { node: NodeId(5) }).is_some());
+    assert_eq!(voters(&mut cluster), 5);
+    cluster.up.reachable.remove(&NodeId(5));
+    assert_eq!(voters(&mut cluster), 3, "four nodes survive one loss either way");
+    cluster.up.reachable.insert(NodeId(5));
+    assert_eq!(voters(&mut cluster), 5);
 }
 
 #[test]
