@@ -457,7 +457,7 @@ fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> 
             let (_, record) = earlier?;
             let heir = record.node?;
             match (phase(node), &record.ended) {
-                (Some(NodePhase::Leaving { replacement: Some(it) }), None) if it == heir => {
+                (old, None) if old.is_none_or(|it| it == NodePhase::Leaving { replacement: Some(heir) }) => {
                     format!("{heir} at {peer} is already replacing {node}")
                 }
                 (None, Some((_, None))) if matches!(phase(&heir), Some(NodePhase::Active | NodePhase::Draining)) => {

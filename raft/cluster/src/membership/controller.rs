@@ -314,7 +314,11 @@ fn operation_outcome(
         },
         MembershipRequest::Remove { node } => phase(*node).is_none().then_some(None),
         MembershipRequest::Replace { node, .. } => match phase(*node) {
-            None => Some(None),
+            None => {
+                // The new node has yet to replace any node that the old one was replacing.
+                let inherited = NodePhase::Leaving { replacement: operation.node };
+                map.nodes().values().all(|it| it.phase != inherited).then_some(None)
+            }
             Some(NodePhase::Leaving { .. }) => None,
             Some(_) => Some(Some("its replacement was removed".into())),
         },

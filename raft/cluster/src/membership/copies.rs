@@ -94,7 +94,8 @@ fn waits_for_copy(map: &ClusterMap, operation: &MembershipOperationRecord, shard
     let has_shard = |node| map.shards().get(&shard).is_some_and(|it| it.replicas.iter().any(|it| it.node() == node));
     match operation.request {
         MembershipRequest::Add { .. } => operation.node == Some(target),
-        MembershipRequest::Replace { node, .. } | MembershipRequest::Remove { node } => has_shard(node),
+        MembershipRequest::Replace { node, .. } => has_shard(node) || operation.node == Some(target),
+        MembershipRequest::Remove { node } => has_shard(node),
         MembershipRequest::SetReplicas { .. } => true,
         // The policy would not take a failed merge up again, and the others copy nothing.
         MembershipRequest::Merge { .. }

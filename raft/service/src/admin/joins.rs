@@ -69,8 +69,8 @@ impl AdminHandle<'_> {
         answer.map_err(|_elapsed| format!("{place} does not respond"))?.map_err(|error| error.to_string())
     }
 
-    /// Removes the nodes that have lost their address, for ever. The map makes such a node active again if its heir is
-    /// replaced in turn, and leaves first.
+    /// Removes the nodes that have lost their address, for ever. The map makes such a node active again if its heir leaves
+    /// first: by a removal, or before release 0.6 by a replacement.
     pub(super) async fn remove_displaced_nodes(self) {
         let mut tables = self.inner.ctx.watch_routing_table();
         loop {

@@ -319,6 +319,28 @@ fn dead_nodes_replicas_move_only_to_its_replacement() {
 }
 
 #[test]
+fn replacement_of_a_dead_heir_replaces_the_first_node_too() {
+    for (release, members) in [(ReleaseVersion::V0_5, &[1, 2, 3, 5][..]), (ReleaseVersion::V0_6, &[1, 2, 5][..])] {
+        let mut cluster = PlacementTestCluster::new(3, 2);
+        assert!(cluster.apply_command(&MetaCommand::Release(release)));
+        for old in [3, 4] {
+            let (node, addresses) = (NodeId(old), node_addresses(old + 1));
+            cluster.up.reachable.remove(&node);
+            let replace = MembershipRequest::Replace { node, addresses, zone: String::new() };
+            assert!(cluster.apply_decision(MembershipOperationStep::Begin {
+                request: replace,
+                requested_by: "test".into(),
+                history_max: 9,
+            }));
+            cluster.join_new_node();
+        }
+        cluster.run_until_stable();
+        let found: Vec<u32> = cluster.map.nodes().keys().map(|node| node.0).collect();
+        assert_eq!(found, members, "release {release}");
+    }
+}
+
+#[test]
 fn small_replacement_gets_only_what_it_can_hold() {
     let mut cluster = PlacementTestCluster::new(5, 6);
     assert!(cluster.apply_command(&MetaCommand::Release(ReleaseVersion::LATEST)));

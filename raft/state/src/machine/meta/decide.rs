@@ -3,7 +3,7 @@
 //! The proposer has checked, against this same version of the map, that a decision is sensible
 //! (reachability, capacity). This module only rejects what would make the map inconsistent.
 
-use steadfast_codec::types::{LogTime, MembershipOperationId, NodeId, ReplicaId, ShardId};
+use steadfast_codec::types::{LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, ShardId};
 
 use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
 use crate::entry::membership::{
@@ -230,12 +230,16 @@ impl ClusterMap {
         }
     }
 
-    /// Removes a node from the cluster map. If it was to replace another node, that node becomes active.
+    /// Removes a node from the cluster map. If it was to replace another node, its own replacement takes that over.
+    /// Without one, and before release 0.6, the other node becomes active.
     fn remove_node(&mut self, node: NodeId) {
-        self.nodes.remove(&node);
+        let next_phase = match self.nodes.remove(&node).map(|record| record.phase) {
+            Some(phase @ NodePhase::Leaving { replacement: Some(_) }) if ReleaseVersion::V0_6 <= self.release => phase,
+            Some(_) | None => NodePhase::Active,
+        };
         for record in self.nodes.values_mut() {
             if record.phase == (NodePhase::Leaving { replacement: Some(node) }) {
-                record.phase = NodePhase::Active;
+                record.phase = next_phase;
             }
         }
     }
