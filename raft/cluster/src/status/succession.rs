@@ -26,13 +26,17 @@ impl StatusMonitor {
         };
         let is_heir = map.nodes().values().any(|it| it.phase == NodePhase::Leaving { replacement: Some(me) });
         let is_surplus = self.ctx.config.formation.is_some_and(|it| it.size < map.nodes().len())
-            && map.nodes().get(&me).is_some_and(|it| it.phase == NodePhase::Active)
+            && map.nodes().get(&me).is_some_and(|it| matches!(it.phase, NodePhase::Joining | NodePhase::Active))
             && !map.nodes().keys().any(|node| me < *node && is_up(*node));
         if !is_heir && !is_surplus {
             return None;
         }
-        let impaired = self.fitness.impaired_nodes();
-        let serves = |node: NodeId| is_up(node) && !impaired.contains_key(&node);
+        // A node that has answered no ping must have reported that it is ready.
+        let is_well = |node: NodeId| match self.fitness.last_vitals_of(node) {
+            Some(vitals) => vitals.impairment().is_none(),
+            None => self.ctx.transport().peer(node).is_some_and(|peer| self.why_peer_unready(&peer).is_none()),
+        };
+        let serves = |node: NodeId| is_up(node) && is_well(node);
         let voters = |it: &ShardRecord| (it.id().0, it.replicas.iter().map(|it| it.node().0).collect::<Vec<_>>());
         let lacks_older_node = |it: &&ShardRecord| it.replicas.iter().any(|it| it.node() < me && !serves(it.node()));
         let shards: Vec<_> = map.shards().values().filter(lacks_older_node).map(voters).collect();

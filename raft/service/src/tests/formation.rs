@@ -391,6 +391,25 @@ fn successor_is_not_ready_beside_a_node_whose_disk_has_stalled() {
 }
 
 #[test]
+fn successor_is_never_ready_while_it_joins_beside_an_unfit_node() {
+    with_hosts(0, |_, fabric| async move {
+        let (_hosts, _) = form_with_a_key(&fabric).await;
+        for other in ["m1", "m2", "m3"] {
+            fabric.set_link_delay("m0", other, Duration::from_millis(250));
+            fabric.set_link_delay(other, "m0", Duration::from_millis(250));
+        }
+        sleep(QUIET_TIME / 2).await;
+        let successor = start_fresh_host(&fabric, 3, SimHostOptions { seeds: &[1, 2], ..forming() }).await;
+        let (begun, mut why) = (Instant::now(), String::new());
+        while begun.elapsed() < QUIET_TIME / 2 {
+            why = successor.node.status().why_not_ready().expect("the first node is unfit");
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert!(why.contains("has yet to take over"), "{why}");
+    });
+}
+
+#[test]
 fn successor_is_not_ready_before_it_has_taken_over() {
     with_hosts(0, |_, fabric| async move {
         let (mut hosts, _) = form_with_a_key(&fabric).await;

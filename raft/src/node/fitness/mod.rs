@@ -142,6 +142,12 @@ impl FitnessMonitor {
         all.filter_map(|(node, vitals)| Some((node, vitals.impairment()?))).collect_map()
     }
 
+    /// Returns a node's vitals as of the last judgement. `None`: it has answered no ping, or is no connected neighbour.
+    pub fn last_vitals_of(&self, node: NodeId) -> Option<NodeVitals> {
+        let (own, neighbours) = &*self.findings.lock();
+        if node == self.ctx.node_id() { Some(own.vitals) } else { neighbours.get(&node).copied() }
+    }
+
     /// Waits until this node stops being fit, or finds a slow link. Only one task may wait.
     pub(super) async fn wait_until_worsened(&self) {
         self.has_worsened.notified().await;
