@@ -54,6 +54,23 @@ impl RemoteLeaders {
         let (position, asked_at) = *self.0.lock().get(&group)?;
         (asked_at.elapsed() < limits::PEER_SILENCE_MAX).then(|| position.term.leader.node())
     }
+
+    /// Takes in an answer and the time of its question, and returns the newest answer. The first answer about a group
+    /// drops those about shards that were split or merged.
+    fn record(
+        &self,
+        group: GroupId,
+        answer: (LogPosition, Instant),
+        is_retired: impl Fn(ShardId) -> bool,
+    ) -> LogPosition {
+        let mut known = self.0.lock();
+        if !known.contains_key(&group) {
+            known.retain(|other, _| !is_retired(other.shard));
+        }
+        let (position, _) = known.entry(group).or_insert(answer);
+        *position = answer.0.max(*position);
+        *position
+    }
 }
 
 impl RequestRouter {
@@ -79,10 +96,8 @@ impl RequestRouter {
         let nodes = self.ctx.other_nodes(&target.table.cluster_map().current_and_pending_replicas(group.shard));
         let deadline = deadline.min(now + self.ctx.allow_for_round_trips(QUERY_TIMEOUT));
         let answer = Box::pin(self.ask_majority_for_leader(group, &nodes, deadline)).await?;
-        let mut known = self.remote_leaders.0.lock();
-        let (position, _) = known.entry(group).or_insert((answer, now));
-        *position = answer.max(*position);
-        Some(*position)
+        let is_retired = |shard| target.table.cluster_map().is_retired_shard(shard);
+        Some(self.remote_leaders.record(group, (answer, now), is_retired))
     }
 
     /// Asks `nodes` who leads `group`, and returns the newest answer. A majority has a node that took part in the last
@@ -111,5 +126,22 @@ impl RequestRouter {
             newest = newest.max(answer.flatten());
         }
         newest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use steadfast_codec::types::LeaderTerm;
+
+    use super::*;
+
+    #[test]
+    fn leaders_of_retired_shards_are_forgotten() {
+        let (leaders, position) = (RemoteLeaders::default(), LogPosition { term: LeaderTerm::default(), index: 1 });
+        for id in 1..=3 {
+            leaders.record(GroupId::first_attempt(ShardId(id)), (position, Instant::now()), |shard| shard.0 == 1);
+        }
+        let kept: Vec<u32> = leaders.0.lock().keys().map(|group| group.shard.0).collect();
+        assert_eq!(kept, [2, 3]);
     }
 }

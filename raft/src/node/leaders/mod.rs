@@ -130,7 +130,7 @@ impl LeaderBalancer {
     fn locate_clients(&self, interval: Duration) {
         let (shards, connected) = (self.replicas.all(), self.connected_peers());
         let own = shards.iter().filter_map(|it| Some((it.group().shard, it.arrivals().take_rates(interval)?)));
-        let LeaderBalancerState { arrivals, clients, .. } = &mut *self.state.lock();
+        let LeaderBalancerState { arrivals, clients, leading_since, .. } = &mut *self.state.lock();
         arrivals.retain(|node, _| connected.contains(node));
         arrivals.insert(self.ctx.node_id(), NodeArrivals { shards: own.collect() });
         let mut by_shard = BTreeMap::<_, Vec<_>>::new();
@@ -138,6 +138,7 @@ impl LeaderBalancer {
             of_node.shards.iter().for_each(|(shard, rates)| by_shard.entry(*shard).or_default().push((*node, *rates)));
         }
         clients.retain(|shard, _| self.replicas.get(*shard).is_some());
+        leading_since.retain(|group, _| self.replicas.get(group.shard).is_some());
         for shard in shards {
             let id = shard.group().shard;
             let leader = shard.leadership().leader.map(|leader| leader.node());
