@@ -86,6 +86,7 @@ test("each page shows a healthy cluster", async (t) => {
   const [{ id }] = (await cluster.json("POST", "/v1/jobs", job)).jobs;
   await tab.sees("Jobs", /stream \d+.*\/<i>backups.*overdue.*job retire/);
   await tab.sees("Streams", "A stream has stopped");
+  await tab.sees(tab.page.getByRole("banner"), /Healthy, \d+ warning/);
   await cluster.send("DELETE", `/v1/jobs/${id}`);
   await tab.sees("Jobs", "once they have run");
   await tab.visit("clients/slow");

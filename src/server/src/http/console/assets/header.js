@@ -2,6 +2,7 @@
 
 import { login } from "./api.js";
 import { h, patch } from "./dom.js";
+import { plural } from "./format.js";
 import { findSection, SECTIONS } from "./pages.js";
 import { currentRoute, href } from "./route.js";
 import { showShortcuts } from "./shortcuts.js";
@@ -41,7 +42,9 @@ export function header(me, status, main) {
   const verdict = h("a.pulse", { href: href("overview"), "aria-live": "polite" });
   status.subscribe(() => {
     const { tone, word } = verdictOf(status);
-    patch(verdict, badge(tone, word));
+    // Warnings leave a cluster healthy, but as in `steadfast cluster status` they show beside that word.
+    const warnings = tone === "good" ? status.data.warnings.length : 0;
+    patch(verdict, warnings ? badge("warn", `${word}, ${plural(warnings, "warning")}`) : badge(tone, word));
   });
 
   const iconButton = (name, label, onclick, classes = "") =>
