@@ -222,7 +222,7 @@ impl<'a> KeysHandle<'a> {
         })
     }
 
-    /// Counts the keys of a database, those that have expired and are still to be removed included.
+    /// Counts the keys of a database.
     pub fn count_keys(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<u64, RequestError>> {
         Box::pin(async move {
             self.node.check_db_supported(db, deadline).await?;

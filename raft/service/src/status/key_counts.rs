@@ -109,6 +109,6 @@ impl<'a> StatusHandle<'a> {
 pub(crate) async fn count_keys(replica: &Shard) -> Vec<KeyCounts> {
     replica.wait_briefly_for_finish().await;
     let applied = replica.read_applied_state();
-    let totals = Database::all().map(|db| applied.state.keyspace().db_totals(db));
-    totals.map(|it| KeyCounts { keys: it.keys as u64, expiring_keys: it.expiring_keys as u64 }).collect()
+    let counts = Database::all().map(|db| applied.state.keyspace().count_keys(db));
+    counts.map(|(keys, expiring_keys)| KeyCounts { keys: keys as u64, expiring_keys: expiring_keys as u64 }).collect()
 }

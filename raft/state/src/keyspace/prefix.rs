@@ -1,10 +1,12 @@
-//! Ranges of keys: those of a database, or those with a prefix in one. Counting or removing such a range visits no key.
+//! Ranges of keys: those of a database, or those with a prefix in one. Counting or removing such a range visits no key
+//! but those that have expired.
 
 use std::sync::Arc;
 
-use steadfast_codec::SlotSet;
-use steadfast_codec::types::{Database, Key, ReleaseVersion};
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion};
+use steadfast_codec::{SlotSet, limits};
 
+use super::order::DeadlineOrder;
 use super::removals::RemovedKeyTable;
 use super::usage::KeyTotals;
 use super::{Keyspace, KeyspaceReadView, KeyspaceWriteView};
@@ -12,6 +14,15 @@ use crate::failure::Failure;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::tree::KeyTree;
 use crate::values::collection::KeyContent;
+
+/// Returns up to `count_max` entries of an index of deadlines that have passed.
+fn due_entries(
+    index: &KeyTree<DeadlineOrder>,
+    now: LogTime,
+    count_max: usize,
+) -> impl Iterator<Item = &StoredKeyValue> {
+    index.iter().take(count_max).take_while(move |due| due.deadline() <= Some(now))
+}
 
 impl Keyspace {
     /// Returns all that is stored in `db` with `prefix`, ascending from the name `from`, what has expired included.
@@ -35,6 +46,34 @@ impl Keyspace {
         let range = db.sort_key_range(prefix);
         let [start, end] = [range.start, range.end].map(|place| self.stored.totals_of_keys_before(&place));
         (end - start).under(self.release)
+    }
+
+    /// Returns how many keys of `db` exist, and how many of those have a deadline. As in Redis, some expired keys count
+    /// while very many await their removal.
+    pub fn count_keys(&self, db: Database) -> (usize, usize) {
+        self.count_existing(db, b"", limits::SCAN_VISITS_MAX)
+    }
+
+    /// Returns the same for the keys with a prefix, and looks for expired ones among `visits_max` that are due.
+    fn count_existing(&self, db: Database, prefix: &[u8], visits_max: usize) -> (usize, usize) {
+        let KeyTotals { keys, expiring_keys, miss_leases, .. } = self.prefix_totals(db, prefix);
+        let is_meant = |due: &&StoredKeyValue| due.db() == db && due.key().starts_with(prefix);
+        // The indexes have only placeholders for leases and large collections.
+        let is_lease =
+            |due: &StoredKeyValue| self.stored.get(due.sort_key()).is_some_and(StoredKeyValue::is_miss_lease);
+        let due_keys = due_entries(&self.deadlines, self.now, visits_max).filter(is_meant);
+        let missing = miss_leases + due_keys.filter(|due| miss_leases == 0 || !is_lease(due)).count();
+        let (mut keys, mut expiring_keys) = (keys - missing, expiring_keys.saturating_sub(missing));
+
+        // A hash also ends with its last field.
+        let due_hashes = due_entries(&self.field_deadlines, self.now, visits_max).filter(is_meant);
+        for hash in due_hashes.filter_map(|due| self.stored.get(due.sort_key())) {
+            if !hash.exists_at(self.now) && hash.deadline().is_none_or(|end| self.now < end) {
+                keys -= 1;
+                expiring_keys = expiring_keys.saturating_sub(usize::from(hash.deadline().is_some()));
+            }
+        }
+        (keys, expiring_keys)
     }
 
     /// Removes the keys of `db` with `prefix`, and returns how many were stored. The cost is the height of the key
@@ -83,10 +122,12 @@ impl KeyspaceWriteView<'_> {
     }
 
     /// Removes all keys with `prefix` without visiting them, and so without events for watchers. Returns their number,
-    /// which includes leases on missing keys, and keys that have just expired.
+    /// which before release 0.6 includes leases on missing keys, and keys that have just expired.
     pub(crate) fn remove_prefix(&mut self, db: Database, prefix: &[u8]) -> usize {
+        let (existing, _) = self.keyspace.count_existing(db, prefix, usize::MAX);
         self.mark_any_key_changed();
-        self.keyspace.remove_prefix(db, prefix)
+        let stored = self.keyspace.remove_prefix(db, prefix);
+        if self.release() < ReleaseVersion::V0_6 { stored } else { existing }
     }
 
     /// Removes the keys with `prefix` that lie in `slots`, and returns their number. Watchers get events only if there
@@ -105,9 +146,9 @@ impl KeyspaceWriteView<'_> {
         if keys.len() <= events_max {
             return keys.iter().filter(|key| self.remove(key)).count();
         }
-        let (before, range) = (self.keyspace.db_totals(db).keys, db.sort_key_range(prefix));
+        let (before, range) = (self.keyspace.count_existing(db, prefix, usize::MAX).0, db.sort_key_range(prefix));
         self.remove_between(&range.start, Some(&range.end), is_meant);
-        before - self.keyspace.db_totals(db).keys
+        before - self.keyspace.count_existing(db, prefix, usize::MAX).0
     }
 
     /// Removes the keys that `is_meant` accepts, from the sort key `from` up to but without `to`, without events.
@@ -173,7 +214,7 @@ impl KeyspaceReadView<'_> {
         self.keyspace
     }
 
-    /// Returns the number of keys in `db`, those that have just expired included.
+    /// Returns the number of keys in `db`, leases and those that have just expired included.
     pub(crate) fn len(&self, db: Database) -> usize {
         self.keyspace.db_totals(db).keys
     }

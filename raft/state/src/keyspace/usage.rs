@@ -24,6 +24,8 @@ pub struct KeyTotals<Bytes = u64> {
     /// How many keys belong to a session.
     pub ephemeral_keys: usize,
     ephemeral_bytes: Bytes,
+    /// How many of `keys` are only leases on missing keys.
+    pub(super) miss_leases: usize,
 }
 
 /// Totals as they are kept: under the rules of all releases.
@@ -46,6 +48,7 @@ impl StoredTotals {
             volatile_bytes: if is_volatile { bytes } else { Charge::default() },
             ephemeral_keys: is_ephemeral.into(),
             ephemeral_bytes: if is_ephemeral { bytes } else { Charge::default() },
+            miss_leases: stored.is_miss_lease().into(),
         }
     }
 
@@ -59,6 +62,7 @@ impl StoredTotals {
             volatile_bytes: self.volatile_bytes.under(release),
             ephemeral_keys: self.ephemeral_keys,
             ephemeral_bytes: self.ephemeral_bytes.under(release),
+            miss_leases: self.miss_leases,
         }
     }
 }
@@ -106,6 +110,7 @@ impl<B: Add<Output = B>> Add for KeyTotals<B> {
             volatile_bytes: self.volatile_bytes + other.volatile_bytes,
             ephemeral_keys: self.ephemeral_keys + other.ephemeral_keys,
             ephemeral_bytes: self.ephemeral_bytes + other.ephemeral_bytes,
+            miss_leases: self.miss_leases + other.miss_leases,
         }
     }
 }
@@ -123,6 +128,7 @@ impl<B: Sub<Output = B>> Sub for KeyTotals<B> {
             volatile_bytes: self.volatile_bytes - other.volatile_bytes,
             ephemeral_keys: self.ephemeral_keys - other.ephemeral_keys,
             ephemeral_bytes: self.ephemeral_bytes - other.ephemeral_bytes,
+            miss_leases: self.miss_leases - other.miss_leases,
         }
     }
 }

@@ -42,6 +42,25 @@ fn prefix_delete_is_one_step_and_keeps_indexes_consistent() {
 }
 
 #[test]
+fn counts_leave_out_leases_and_expired_keys_since_0_6() {
+    for (release, count) in [(ReleaseVersion::V0_5, 7), (ReleaseVersion::V0_6, 3)] {
+        let batch = |commands: &str| with_batch_options(parse_batch(commands), |it| it.release = release);
+        let mut state = state_filled_by(&[]);
+        apply_batch(&mut state, batch("SET a 1 | SET b 1 EX 9 | HSET c f 1 g 1 | HPEXPIRE c 5 FIELDS 1 f"));
+        apply_batch(&mut state, batch("MISSLEASE d 9000 | MISSLEASE e 5 | SET f 1 PX 5"));
+        apply_batch(&mut state, batch("HSET g f 1 | HPEXPIRE g 5 FIELDS 1 f"));
+        // This entry removes nothing that has expired.
+        let mut later = batch_entry(&state, batch("GET a"));
+        later.stamp.0 += 10;
+        state.apply(&later);
+        assert_eq!(state.key_count(), 7);
+        let (outputs, _) = apply_batch(&mut state, batch("DBSIZE | DELPREFIX  1 ALL"));
+        let deleted = RedisReply::List(vec![RedisReply::Integer(count), RedisReply::Integer(0)]);
+        assert_eq!(outputs, Some(vec![RedisReply::Integer(count), deleted]));
+    }
+}
+
+#[test]
 fn range_removal_equals_removing_members_one_by_one() {
     let members = |range: std::ops::Range<usize>| range.map(|n| format!(" {} m{n:04}", n / 7)).collect::<String>();
     let mut before = state_filled_by(&[]);

@@ -79,7 +79,7 @@ impl CrossShardKeyspace {
         context: CommandContext,
     ) -> Result<RedisReply, Failure> {
         if call.name() == DBSIZE.name {
-            // The call itself would count the keys that have expired since the shard's last entry.
+            // Before release 0.6, the call itself would count the keys that have expired since the shard's last entry.
             let keys = self.totals(shard)?.dbs.get(usize::from(call.db.number())).map_or(0, |(keys, _)| *keys);
             return Ok(RedisReply::Integer(keys.cast_signed()));
         }

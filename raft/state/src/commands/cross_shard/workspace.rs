@@ -502,16 +502,9 @@ impl KeyRange {
 }
 
 impl ShardTotals {
-    /// Leaves out what has expired, as far as a log entry of this time would have removed that.
     pub(crate) fn of(keyspace: &Keyspace) -> Self {
-        let mut keyspace = keyspace.clone();
-        keyspace.advance_time_and_expire_keys(
-            keyspace.now(),
-            limits::EXPIRED_PER_ENTRY,
-            &mut AppliedKeyChanges::default(),
-        );
-        let dbs = Database::all().map(|db| keyspace.db_totals(db));
-        Self { dbs: dbs.map(|it| (it.keys as u64, it.expiring_keys as u64)).collect(), bytes: keyspace.bytes() }
+        let dbs = Database::all().map(|db| keyspace.count_keys(db));
+        Self { dbs: dbs.map(|(keys, expiring)| (keys as u64, expiring as u64)).collect(), bytes: keyspace.bytes() }
     }
 }
 

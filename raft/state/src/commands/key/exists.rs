@@ -68,7 +68,10 @@ pub const DBSIZE: CommandSpec = CommandSpec {
     cost: CommandCost::KEYS,
     handler: CommandHandler::Read(|args| {
         let db = args.db();
-        args.read(|view| Ok(RedisReply::from_count(view.len(db))))
+        args.read(|view| {
+            let is_old = view.release() < ReleaseVersion::V0_6;
+            Ok(RedisReply::from_count(if is_old { view.len(db) } else { view.stored_keyspace().count_keys(db).0 }))
+        })
     }),
 };
 

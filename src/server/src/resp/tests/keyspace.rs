@@ -89,3 +89,19 @@ fn a_transaction_does_not_count_a_key_that_it_has_expired() {
         });
     }
 }
+
+#[test]
+fn a_miss_lease_is_no_key_in_any_count() {
+    for shards in [1, 2] {
+        with_port(shards, async |port| {
+            let mut client = RespTestClient::connect(&port);
+            client.run_inline("SET a 1\r\nMISSLEASE b 60000").await;
+            assert_eq!(client.run_inline("DBSIZE").await, ":1");
+            assert_eq!(eval(&mut client, "return redis.call('dbsize')").await, ":1");
+            assert_eq!(
+                client.run_inline("INFO keyspace").await.split(' ').next_back(),
+                Some("db0:keys=1,expires=0,avg_ttl=0")
+            );
+        });
+    }
+}
