@@ -171,7 +171,10 @@ impl KeyspaceWriteView<'_> {
     pub(crate) fn swap_databases(&mut self, one: Database, other: Database) -> Result<(), Failure> {
         let before = self.keyspace.clone();
         let totals = before.db_totals(one) + before.db_totals(other);
-        if one == other || totals.keys == 0 {
+        // Keys that have expired are still stored in the copy on which a swap across shards runs.
+        let is_old = before.release < ReleaseVersion::V0_6;
+        let has_keys = |db| before.iter_prefix(db, b"", b"").any(|it| is_old || it.is_unexpired_at(before.now));
+        if one == other || !(has_keys(one) || has_keys(other)) {
             return Ok(());
         }
         // Redis would swap them, so the rest of a transaction counts on that, and must be undone.

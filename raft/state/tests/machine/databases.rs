@@ -16,6 +16,7 @@ use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::values::collection::KeyContent;
 
 use super::operations::{FILLS, call_for_key, random_calls, snapshot_round_trip, state_filled_by};
+use super::transactions::{apply_batch, parse_batch, with_batch_options};
 
 fn db(number: u8) -> Database {
     Database::new(number).unwrap()
@@ -105,6 +106,17 @@ fn undone_transaction_takes_back_what_it_moved_and_copied() {
     let replies = run(&mut state, ["COPY a b DB 2", "MOVE a 1", "GET large"].map(|command| call_in(0, command)));
     assert!(replies.len() == 1 && replies[0].failure().is_some(), "{replies:?}");
     assert_eq!(state, before);
+}
+
+#[test]
+fn a_swap_of_nothing_but_expired_keys_changes_nothing() {
+    let mut state = state_filled_by(&[]);
+    run(&mut state, [call_in(1, "SET a 1 PX 5")]);
+    state.apply(&TimestampedLogCommands { stamp: LogTime(2_000), expired_max: 0, eviction: None, commands: vec![] });
+    let before = state.clone();
+    let batch = with_batch_options(parse_batch("SWAPDB 0 1"), |it| it.release = ReleaseVersion::LATEST);
+    assert_eq!(apply_batch(&mut state, batch).0, Some(vec![RedisReply::Done]));
+    assert_eq!((state.key_count(), state.revision()), (1, before.revision()));
 }
 
 #[test]
