@@ -144,7 +144,7 @@ pub(crate) fn with_call_after_load(text: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns what a library's code runs on: no keys, and no rights.
 pub(crate) fn stage_for_load() -> ScriptScratchKeyspace {
-    let no_rights = BatchExecutionContext { script_rights: Some(UserRights::default()), ..Default::default() };
+    let no_rights = BatchExecutionContext { script_rights: Some(UserRights::default().into()), ..Default::default() };
     ScriptScratchKeyspace::new(Keyspace::default(), &no_rights)
 }
 

@@ -2,6 +2,7 @@
 //! of the Redis port first join a [round](rounds), and come as one request.
 
 use std::borrow::BorrowMut;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -187,12 +188,15 @@ impl<'a> KeysHandle<'a> {
         let may_cross_shards = request.has_scripts()
             && self.node.cluster_has(Feature::CrossShardRequests)
             && self.node.commands().may_use_all_shards();
+        let may_see_groups = request.has_scripts() && !self.node.sees_all_keys();
+        let group_slots = may_see_groups.then(|| self.node.covered_slots()).filter(|slots| !slots.is_all());
         let (reports_reads, reported_calls) = (self.asks_for_script_reads(request), self.wanted_script_calls(request));
         let Atomicity::Batch(options) = &mut request.mode else { return };
         *options = BatchExecutionContext {
             is_transaction: options.is_transaction,
             other_clients: options.other_clients,
-            script_rights,
+            script_rights: script_rights.map(Box::new),
+            group_slots: group_slots.map(Arc::new),
             may_cross_shards,
             reports_reads,
             reported_calls,

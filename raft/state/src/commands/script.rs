@@ -19,6 +19,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use steadfast_codec::SlotSet;
 use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
 use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Slot};
 
@@ -183,6 +184,7 @@ pub struct ScriptScratchKeyspace {
     /// The accounted size of the largest key that the last script grew.
     largest_grown_key_size: u64,
     key_scope: ScriptKeyScope,
+    group_slots: Option<Arc<SlotSet>>,
     /// The database of the running script. Its `SELECT` does not outlast it.
     db: Database,
     /// What `TIME` has told the running script. A shard that the script reaches afterwards may have a later time.
@@ -207,8 +209,9 @@ impl ScriptScratchKeyspace {
         // The replies to a script's writes are never sent to a client.
         let context = CommandContext { reply_bytes_max: limits::SCRIPT_REPLIES_BYTES_MAX, ..context };
         let (context, unlogged_context) = (Some(context), Some(unlogged_context));
-        let (rights, is_brief) = (batch.script_rights.clone(), batch.script_time == ScriptTimeLimit::Brief);
-        Self { keyspace, context, unlogged_context, rights, is_brief, ..Self::default() }
+        let (rights, group_slots) = (batch.script_rights.as_deref().cloned(), batch.group_slots.clone());
+        let is_brief = batch.script_time == ScriptTimeLimit::Brief;
+        Self { keyspace, context, unlogged_context, rights, group_slots, is_brief, ..Self::default() }
     }
 
     /// Returns a scratch keyspace in which the calls of `batch` run on `shards`. [`ScriptScratchKeyspace::into_shards`]
@@ -508,16 +511,17 @@ impl ScriptScratchKeyspace {
         let context = self.unlogged_context.expect("a stage begins with what calls are given");
         let (release, host, cursors) = (self.release(), self.host(), self.cursors.clone().unwrap_or_default());
         let keys = self.shards.as_deref_mut().map_or(AllKeys::OneShard(&self.keyspace), AllKeys::Shards);
-        let mut request =
-            KeyspaceRequest { keys, cursors: &cursors, context, db: self.db, rights: rights.as_ref(), args };
+        let (rights, slots) = (rights.as_ref(), self.group_slots.as_deref());
+        let mut request = KeyspaceRequest { keys, slots, cursors: &cursors, context, db: self.db, rights, args };
         match command {
             KeyspaceCommand::DbSize => request.count(),
             KeyspaceCommand::RandomKey => request.random_key(),
             KeyspaceCommand::Keys => request.keys(),
             KeyspaceCommand::Scan => request.scan(),
-            KeyspaceCommand::Info => request.info(release, has_all_keys, host.info(args)),
+            KeyspaceCommand::Info => request.info(release, has_all_keys && slots.is_none(), host.info(args)),
             KeyspaceCommand::FlushDb => self.flush(args, [self.db]),
             KeyspaceCommand::FlushAll => self.flush(args, Database::all()),
+            KeyspaceCommand::SwapDb if slots.is_some() => Err("SWAPDB is not allowed in cluster mode".into()),
             KeyspaceCommand::SwapDb => {
                 let call = RedisCall::of(&rename::SWAPDB, self.db, args.to_vec());
                 super::validate_call(&call, release)?;
@@ -538,7 +542,8 @@ impl ScriptScratchKeyspace {
 
     fn flush(&mut self, args: &[Bytes], dbs: impl IntoIterator<Item = Database>) -> Result<RedisReply, Failure> {
         keyspace::check_flush_args(args)?;
-        self.write_all_keys(dbs.into_iter().map(keyspace::flush_call))
+        let slots = self.group_slots.clone();
+        self.write_all_keys(dbs.into_iter().map(|db| keyspace::flush_call_within(db, slots.as_deref())))
     }
 
     fn write_all_keys(&mut self, calls: impl IntoIterator<Item = RedisCall>) -> Result<RedisReply, Failure> {

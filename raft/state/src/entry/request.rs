@@ -8,8 +8,11 @@
 //!   POST /v1/txn        any                  Get, Put, ...       Transaction
 //! ```
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
+use steadfast_codec::SlotSet;
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot, TtlMs, Value};
 
 use super::access::UserRights;
@@ -75,7 +78,9 @@ pub struct BatchExecutionContext {
     /// The seed for calls that choose at random.
     pub seed: u64,
     /// The permissions of scripts among the calls, for the leader that runs them. `None`: unrestricted.
-    pub script_rights: Option<UserRights>,
+    pub script_rights: Option<Box<UserRights>>,
+    /// The slots that scripts' commands about all keys cover, if the client sees several node groups. Since 0.6.
+    pub group_slots: Option<Arc<SlotSet>>,
     /// Whether scripts may use keys of any slot. If one needs another shard, the batch has no effect, and says so.
     pub may_cross_shards: bool,
     /// Whether scripts' replies come [with the keys that they read](super::call::RedisReply::WithReads). Since 0.4.

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
+use steadfast_codec::{Encode, SlotSet, limits};
 
 use super::cursors::ShardScanCursors;
 use super::delete::DELPREFIX;
@@ -114,6 +114,8 @@ pub struct KeyScanArgs<'a> {
 }
 
 impl<'a> KeyScanArgs<'a> {
+    const EVERY_KEY: Self = Self { cursor: 0, pattern: b"*", count: usize::MAX, kind: None };
+
     pub fn parse(args: &'a [Bytes]) -> Result<Self, Failure> {
         let (cursor, options) = args.split_first().ok_or(SYNTAX_ERROR)?;
         let mut scan = Self { cursor: parse_cursor(cursor)?, pattern: b"*", count: 10, kind: None };
@@ -147,7 +149,16 @@ pub fn check_flush_args(args: &[Bytes]) -> Result<(), Failure> {
 
 /// Returns the call that empties a database in one step.
 pub fn flush_call(db: Database) -> RedisCall {
-    let args = vec![Bytes::new(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()];
+    flush_call_within(db, None)
+}
+
+/// Returns the same for the keys in some slots. `None`: in all.
+pub(crate) fn flush_call_within(db: Database, slots: Option<&SlotSet>) -> RedisCall {
+    let mut args = vec![Bytes::new(), limits::DELETED_WITH_EVENTS_MAX.to_string().into()];
+    match slots {
+        Some(slots) => args.extend([Bytes::from("SLOTS"), slots.to_bytes()]),
+        None => args.push("ALL".into()),
+    }
     RedisCall::of(&DELPREFIX, db, args)
 }
 
@@ -185,6 +196,8 @@ impl AllKeys<'_> {
 #[derive(Debug)]
 pub(crate) struct KeyspaceRequest<'a> {
     pub(crate) keys: AllKeys<'a>,
+    /// The slots of the caller's node group. `None`: the command covers all slots.
+    pub(crate) slots: Option<&'a SlotSet>,
     pub(crate) cursors: &'a ShardScanCursors,
     pub(crate) context: CommandContext,
     pub(crate) db: Database,
@@ -197,13 +210,25 @@ pub(crate) struct KeyspaceRequest<'a> {
 type ScanPosition = (ShardId, Bytes);
 
 impl KeyspaceRequest<'_> {
+    fn covers(&self, key: &[u8]) -> bool {
+        self.slots.is_none_or(|slots| slots.has_key(key))
+    }
+
     fn key_counts(&mut self) -> Result<Vec<u64>, Failure> {
         let totals = self.keys.totals(self.cursors.shards())?;
         Ok(totals.iter().map(|shard| shard.dbs[usize::from(self.db.number())].0).collect())
     }
 
     pub(crate) fn count(&mut self) -> Result<RedisReply, Failure> {
-        Ok(RedisReply::Integer(self.key_counts()?.iter().sum::<u64>().cast_signed()))
+        if self.slots.is_none() {
+            return Ok(RedisReply::Integer(self.key_counts()?.iter().sum::<u64>().cast_signed()));
+        }
+        let mut count = 0;
+        self.find_key(KeyspaceCommand::DbSize, &KeyScanArgs::EVERY_KEY, self.start(), |_, _| {
+            count += 1;
+            Ok(false)
+        })?;
+        Ok(RedisReply::Integer(count))
     }
 
     pub(crate) fn random_key(&mut self) -> Result<RedisReply, Failure> {
@@ -216,15 +241,22 @@ impl KeyspaceRequest<'_> {
                 AllKeys::OneShard(keyspace) => run_read_call(&draw, &keyspace.read_view(keyspace.now(), self.context)),
                 AllKeys::Shards(all) => all.run_on(**shard, &draw, self.context)?,
             };
-            if found != RedisReply::Nil {
+            let is_of_other_group = matches!(&found, RedisReply::Bytes(key) if !self.covers(key));
+            if found != RedisReply::Nil && !is_of_other_group {
                 return Ok(found);
             }
         }
-        Ok(RedisReply::Nil)
+        if self.slots.is_none() {
+            return Ok(RedisReply::Nil);
+        }
+        // The group may have too few of the shard's keys for any draw to find one.
+        let first =
+            self.find_key(KeyspaceCommand::RandomKey, &KeyScanArgs::EVERY_KEY, self.start(), |_, _| Ok(true))?;
+        Ok(first.map_or(RedisReply::Nil, |(_, key)| RedisReply::Bytes(key)))
     }
 
     pub(crate) fn keys(&mut self) -> Result<RedisReply, Failure> {
-        let scan = KeyScanArgs { cursor: 0, pattern: &self.args[0], count: usize::MAX, kind: None };
+        let scan = KeyScanArgs { pattern: &self.args[0], ..KeyScanArgs::EVERY_KEY };
         let (mut keys, _) = self.page(KeyspaceCommand::Keys, &scan, self.start())?;
         keys.sort();
         Ok(keys_reply(keys))
@@ -305,7 +337,7 @@ impl KeyspaceRequest<'_> {
                 let page = self.keys.list(shard, KeyRange::new(self.db, prefix, from, scan.count))?;
                 for (key, kind) in page.keys {
                     visits.charge(1 + key.len().saturating_mul(scan.pattern.len()) / GLOB_STEPS_PER_VISIT)?;
-                    if kind.map_or(Ok(false), |kind| is_it(&key, kind))? {
+                    if self.covers(&key) && kind.map_or(Ok(false), |kind| is_it(&key, kind))? {
                         return Ok(Some((shard, key)));
                     }
                 }

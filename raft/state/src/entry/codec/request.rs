@@ -6,6 +6,7 @@
 //!   batch        7 | watched u16 | (key | revision u64) ... | output bytes max u32 | visits max u32 | seed u64
 //!                calls u16, or 65,535 and u32 | call ...
 //!                since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | count u16 | since u64 ...
+//!                since 0.6, if bit 3 of `is transaction` is set: | the slots of the client's node group
 //!                if bit 13 is set: | value bytes max u32
 //!                bit 12 says that its scripts may cross shards; bit 11, since 0.4, that they report their reads
 //!                if bit 15 is set, never in the log: | rights
@@ -58,6 +59,8 @@ const REPORTS_READS: usize = 1 << 11;
 /// In the place of the number of watched keys of a batch: that number follows in 16 bits of its own. Since 0.4.
 const MANY_WATCHED: usize = REPORTS_READS - 1;
 const _: () = assert!(limits::TRANSACTION_ITEMS_MAX < MANY_WATCHED);
+/// Set in the flags of a batch that names the slots of a node group.
+const HAS_GROUP_SLOTS: u8 = 1 << 3;
 
 layout!(struct Condition { predicate, key });
 layout!(enum Predicate, "check" {
@@ -261,9 +264,11 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
     request.calls().for_each(|call| call.put(out));
     if has_release != 0 {
         let since = || watches().filter_map(|(_, since)| since);
-        (options.release, u8::from(options.is_transaction) | (options.reported_calls as u8) << 1).put(out);
+        let has_slots = if options.group_slots.is_some() { HAS_GROUP_SLOTS } else { 0 };
+        (options.release, u8::from(options.is_transaction) | (options.reported_calls as u8) << 1 | has_slots).put(out);
         out.put_len16(since().count());
         since().for_each(|since| since.put(out));
+        options.group_slots.iter().for_each(|slots| slots.put(out));
     }
     if has_value_limit != 0 {
         options.value_bytes_max.put(out);
@@ -291,7 +296,8 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
         let flags: u8;
         (options.release, flags, since) = input.read()?;
         options.is_transaction = flags & 1 != 0;
-        options.reported_calls = match flags >> 1 {
+        options.group_slots = (flags & HAS_GROUP_SLOTS != 0).then(|| input.read()).transpose()?;
+        options.reported_calls = match (flags & !HAS_GROUP_SLOTS) >> 1 {
             0 => ReportedCalls::None,
             1 => ReportedCalls::Audited,
             2 => ReportedCalls::All,

@@ -582,6 +582,15 @@ proptest! {
 }
 
 #[test]
+fn the_slots_of_a_node_group_match_golden_bytes() {
+    let slots: steadfast_codec::SlotSet = slot_ranges(&[(1, 2)]).into_iter().collect();
+    let (release, group_slots) = (steadfast_codec::types::ReleaseVersion::V0_6, Some(slots.into()));
+    let options = BatchExecutionContext { release, group_slots, ..Default::default() };
+    let command = LogCommand::Write(WriteRequest::batch(Vec::new(), Vec::new(), options));
+    assert_command_bytes(&command, "07 4000 00000000 00000000 0000000000000000 0000 0000 0006 08 0000 0001 0001 0002");
+}
+
+#[test]
 fn reads_of_a_script_are_asked_for_and_reported_with_golden_bytes() {
     let options = BatchExecutionContext { reports_reads: true, ..BatchExecutionContext::default() };
     let request = LogCommand::Write(WriteRequest::batch(Vec::new(), [], options));

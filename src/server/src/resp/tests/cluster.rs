@@ -160,6 +160,30 @@ fn each_group_covers_exactly_its_slots_also_in_a_shard_that_has_those_of_another
 }
 
 #[test]
+fn a_script_covers_only_its_group_in_a_shard_that_has_all_slots() {
+    with_nodes(6, 2, async |nodes| {
+        let groups = nodes.groups().await;
+        let [first, second] = [groups[0][0], groups[1][0]];
+        nodes.change(MembershipChangeRequest::Merge { shards: [ShardId(1), ShardId(2)] }).await;
+        nodes.fill().await;
+        let call = async |at: usize, words: &str| {
+            nodes.ask_cluster_port(at, &format!("EVAL \"return redis.call({words})\" 0")).await
+        };
+        for at in [first, second] {
+            let expected = Vec::from_iter(nodes.keys_of(at));
+            assert_eq!(call(at, "'DBSIZE'").await, format!(":{}", expected.len()));
+            assert_eq!(keys_in(&call(at, "'KEYS', '*'").await), expected);
+            assert_eq!(keys_in(&call(at, "'SCAN', 0, 'COUNT', 100").await), expected);
+            assert!(expected.contains(&keys_in(&call(at, "'RANDOMKEY'").await)[0]));
+        }
+        assert!(call(first, "'SWAPDB', 0, 1").await.contains("SWAPDB is not allowed"));
+        assert_eq!(call(first, "'FLUSHALL'").await, "+OK");
+        assert_eq!(call(first, "'RANDOMKEY'").await, "$-1");
+        assert_eq!(BTreeSet::from_iter(keys_in(&nodes.ask(0, "KEYS *").await)), nodes.keys_of(second));
+    });
+}
+
+#[test]
 fn only_the_slots_of_another_group_are_redirected() {
     with_nodes(6, 2, async |nodes| {
         let groups = nodes.groups().await;
