@@ -178,7 +178,7 @@ settings! {
     sentinel: String => Option<SocketAddr> {
         unit: "address", default: "none", example: "127.0.0.1:6",
         meaning: "listen address that is [nothing but a Sentinel](use/sentinel.md#the-sentinel-port), usually \
-                  127.0.0.1:7801; use the same port offset from `redis` on all nodes",
+                  127.0.0.1:7801",
         check: |set, all| {
             let address = all.optional_port(&set, &[all.redis()?, all.redis_cluster()?, all.memcached()?])?;
             match (address, all.redis()?) {

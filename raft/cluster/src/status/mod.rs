@@ -45,6 +45,7 @@ pub struct StatusMonitor {
     pub peer_reports: PeerReports,
     pub ports: OnceLock<ClientPorts>,
     pub redis_address: OnceLock<String>,
+    pub sentinel_offset: OnceLock<u16>,
     /// Whether the plain Redis port has found that this node has lost its majority.
     pub is_cut_off: AtomicBool,
     imports: Mutex<ImportEvictionTracker>,
@@ -73,6 +74,7 @@ impl StatusMonitor {
             peer_reports,
             ports,
             redis_address,
+            sentinel_offset: OnceLock::new(),
             is_cut_off,
             imports,
             outages,

@@ -39,6 +39,8 @@ struct ReceivedPeerReport {
     load: Option<NodeLoad>,
     /// The peer's Redis address, from its last report that had one.
     redis_address: Option<String>,
+    /// The offset of the peer's Sentinel port, from its last report that had one.
+    sentinel_offset: Option<u16>,
     /// The peer's ports, from its last report that had them.
     ports: Option<ClientPorts>,
     /// The peer's `memory_max`, from its last report that had its health.
@@ -55,6 +57,7 @@ impl PeerReports {
         let known_bytes_max = latest.get(&node).and_then(|it| it.memory_bytes_max);
         let memory_bytes_max = health.as_ref().map_or(known_bytes_max, |it| it.memory_bytes_max);
         let ports = health.as_ref().and_then(|it| it.ports).or_else(|| latest.get(&node)?.ports);
+        let sentinel_offset = exchange.sentinel_offset.or_else(|| latest.get(&node)?.sentinel_offset);
         let redis_address = health.as_ref().and_then(|it| it.redis_address.clone());
         let redis_address = redis_address.or_else(|| latest.remove(&node)?.redis_address);
         let report = ReceivedPeerReport {
@@ -66,6 +69,7 @@ impl PeerReports {
             hazards: exchange.hazards.clone(),
             load: exchange.load.clone(),
             redis_address,
+            sentinel_offset,
             ports,
             memory_bytes_max,
         };
@@ -119,6 +123,7 @@ impl StatusMonitor {
             load: Some(self.replicas.threads.report()),
             arrivals: Some(self.leaders.own_arrivals()),
             work: Some(NodeWork { reports: self.ctx.work.own_reports() }),
+            sentinel_offset: self.sentinel_offset.get().copied(),
             ..self.ctx.directory.build_status_exchange()
         }
     }
@@ -176,6 +181,7 @@ impl StatusMonitor {
                     is_up: !self.ctx.tasks.is_stopping(),
                     is_serving: address.is_some() && self.wants_redis_clients(),
                     address,
+                    sentinel_offset: self.sentinel_offset.get().copied(),
                     ports,
                     serves_cluster_clients: ports.is_some_and(has_cluster_port) && self.wants_redis_clients(),
                     heard_ms_ago: Some(0),
@@ -190,6 +196,7 @@ impl StatusMonitor {
                 node,
                 is_local: false,
                 address: report.and_then(|it| it.redis_address.clone()),
+                sentinel_offset: report.and_then(|it| it.sentinel_offset),
                 is_up,
                 is_serving,
                 ports: report.and_then(|it| it.ports),

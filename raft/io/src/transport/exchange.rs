@@ -3,7 +3,7 @@
 //!
 //! Version 4 is version 3 followed by [`NodeHealthReport`]. It is sent only to peers that run release 0.3 or later.
 //! Version 5 adds [`NodeHazards`], [`NodeLoad`] and [`NodeArrivals`], for peers that run 0.4 or later.
-//! Version 6 adds [`NodeWork`], for peers that run 0.6 or later.
+//! Version 6 adds [`NodeWork`] and the place of the Sentinel port, for peers that run 0.6 or later.
 //!
 //! # Addresses
 //!
@@ -72,6 +72,9 @@ pub struct PeerStatusMessage {
     pub arrivals: Option<NodeArrivals>,
     /// The sender's long work, only in an exchange with `arrivals`. `None`: one of the two nodes runs a release before 0.6.
     pub work: Option<NodeWork>,
+    /// What must be added to the sender's Redis port, wrapping, to get its Sentinel port; 0 if it has none. Only in an
+    /// exchange with `work`.
+    pub sentinel_offset: Option<u16>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -238,6 +241,7 @@ layout!(struct PeerStatusMessage {
     load: OptionalTrailingField,
     arrivals: OptionalTrailingField,
     work: OptionalTrailingField,
+    sentinel_offset: OptionalTrailingField,
 });
 layout!(struct NodeWork { reports: LengthPrefixedListCodec::U32(limits::WORK_REPORTS_MAX, "number of reports on work") });
 layout!(struct WorkReport { shard, step, percent, seconds_left, is_stalled });

@@ -427,6 +427,7 @@ impl InboundPeerConnection<'_> {
         own.load.take_if(|_| own.hazards.is_none());
         own.arrivals.take_if(|_| own.hazards.is_none());
         own.work.take_if(|_| exchange.work.is_none());
+        own.sentinel_offset.take_if(|_| own.work.is_none());
         Ok(own.encode())
     }
 

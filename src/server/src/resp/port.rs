@@ -171,7 +171,10 @@ impl RedisPortState {
     /// come in at `sentinel_port` see nothing but a Sentinel.
     pub(crate) fn start_sentinel(&mut self, name: &str, address: &str, sentinel_port: Option<u16>) {
         let majority = self.majority.clone().expect("the majority is watched first");
-        self.sentinel = Some(Sentinel::start(&self.node, name, address, sentinel_port, majority));
+        // An offset also holds if both ports are mapped alike, as by a container.
+        let offset = sentinel_port.map_or(0, |number| number.wrapping_sub(self.number));
+        self.node.status().advertise_redis_address(address.to_owned(), offset);
+        self.sentinel = Some(Sentinel::start(&self.node, name, sentinel_port, majority));
     }
 
     /// Whether the port lacks node groups although the cluster may have recorded them, or is about to.

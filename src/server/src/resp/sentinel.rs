@@ -86,15 +86,8 @@ pub(super) fn check_sentinel_command(name: &[u8]) -> Result<(), Failure> {
 }
 
 impl Sentinel {
-    /// Advertises this node's `host:port` to its peers, and announces changes for as long as the result lives.
-    pub(super) fn start(
-        node: &Node,
-        name: &str,
-        address: &str,
-        own_port: Option<u16>,
-        majority: Arc<MajorityWatch>,
-    ) -> Arc<Self> {
-        node.status().advertise_redis_address(address.to_owned());
+    /// Announces changes for as long as the result lives.
+    pub(super) fn start(node: &Node, name: &str, own_port: Option<u16>, majority: Arc<MajorityWatch>) -> Arc<Self> {
         let was_asked = false.into();
         let sentinel = Arc::new(Self { node: node.clone(), name: name.to_owned(), own_port, was_asked, majority });
         drop(spawn(announce_changes(Arc::downgrade(&sentinel))));

@@ -1,5 +1,6 @@
 //! `SENTINEL`: the subcommands with which clients find a node. All values are text, as in Redis Sentinel.
 
+use steadfast_codec::types::NodeId;
 use steadfast_raft::node::api::RedisNode;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
@@ -94,15 +95,18 @@ async fn replicas(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 async fn sentinels(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let (port, (view, _)) = (&it.session.port, named_master(&it.session.port, &it.args[0]).await?);
     let others = view.instances.iter().filter(|it| !it.is_local);
-    // All nodes have their Sentinel port at the same distance from their Redis port.
-    let distance = sentinel_of(port)?.own_port.map_or(0, |number| number.wrapping_sub(port.number));
+    let nodes = port.node.status().redis_nodes();
+    let offset_of = |node: NodeId| nodes.iter().find(|it| it.node == node)?.sentinel_offset;
+    // Without a Sentinel port here, clients use the Redis ports. A node before 0.6 most likely has the same offset.
+    let own_offset = offset_of(port.node.id()).filter(|offset| *offset != 0);
     let described = others.map(|other| {
         let more = [
             ("last-hello-message", silence_ms(port, other).to_string()),
             ("voted-leader", "?".to_owned()),
             ("voted-leader-epoch", "0".to_owned()),
         ];
-        let sentinel = SentinelInstance { port: other.port.wrapping_add(distance), ..other.clone() };
+        let offset = own_offset.map_or(0, |own| offset_of(other.node).unwrap_or(own));
+        let sentinel = SentinelInstance { port: other.port.wrapping_add(offset), ..other.clone() };
         describe(port, &sentinel, "sentinel", &redis_node_id(port.node.cluster_id(), other.node), &more)
     });
     Ok(RedisReply::List(described.collect()))

@@ -50,7 +50,7 @@ pub(super) fn with_configured_nodes(
                 ([false, true].map(|it| open_port(&node, it)), MajorityWatch::start(&node));
             [&mut port, &mut cluster_port].into_iter().for_each(|it| it.watch_majority(&watch));
             cluster_ports.push(Arc::new(cluster_port));
-            port.start_sentinel("main", &format!("m{at}:7501"), Some(7801));
+            port.start_sentinel("main", &format!("m{at}:7501"), Some(7801 + u16::try_from(at).expect("they are few")));
             ports.push(Arc::new(port));
             ports[at].answer_peers();
         }

@@ -254,7 +254,7 @@ fn the_sentinel_port_is_nothing_but_a_sentinel() {
         assert!(nodes.ask(0, "INFO server").await.contains(" redis_mode:standalone "));
         assert!(client.run_inline_on_sentinel("HELLO").await.contains("mode $8 sentinel $7 modules"));
         let others = client.run_inline_on_sentinel("SENTINEL SENTINELS main").await;
-        assert_eq!(others.matches(" port $4 7801 ").count(), 2, "{others}");
+        assert!(others.contains(" m1 $4 port $4 7802 ") && others.contains(" m2 $4 port $4 7803 "), "{others}");
         for command in ["SET k v", "FLUSHALL", "MULTI", "PUBLISH news 1"] {
             assert!(client.run_inline_on_sentinel(command).await.starts_with("-ERR unknown command"), "{command}");
         }
