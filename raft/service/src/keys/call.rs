@@ -11,6 +11,7 @@ use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyComma
 use tokio::time::Instant;
 
 use super::flush::call_may_use_db_0;
+use super::consumer_polls::concerns_polls;
 use super::{KeysHandle, LargeReply};
 use crate::misplaced::retry_misplaced;
 
@@ -33,8 +34,12 @@ impl<'a> KeysHandle<'a> {
             self.node.commands().check_calls_supported(calls.iter())?;
             self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
             self.wait_for_due_flush_to_read(|| calls.iter().any(call_may_use_db_0), consistency, deadline).await?;
-            let response = retry_misplaced!(self.node, self.read_calls(calls, consistency, deadline).await)?;
+            let mut response = retry_misplaced!(self.node, self.read_calls(calls, consistency, deadline).await)?;
             self.inner.replicas.hits.add(response.header.hits);
+            if calls.iter().any(concerns_polls) {
+                let answered: Vec<_> = calls.iter().zip(&mut response.body).collect();
+                Box::pin(self.account_for_polls(answered)).await;
+            }
             Ok(response)
         })
     }

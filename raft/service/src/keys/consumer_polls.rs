@@ -1,4 +1,4 @@
-//! The `idle` time of a stream's consumer, which a read resets even if it finds nothing.
+//! The `idle` time of a stream's consumer, which a read or a claim resets even if it finds nothing.
 //!
 //! Such a read changes no key: if it did, each poll would cost a log entry, wake watchers and fail transactions. So each
 //! node remembers the reads of its own clients, and `XINFO CONSUMERS` asks all nodes.
@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use steadfast_codec::types::Database;
 use steadfast_codec::{Feature, LIST32, layout};
@@ -15,6 +16,8 @@ use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::elapsed_ms;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
+use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -62,34 +65,56 @@ fn group_hash(db: Database, key: &[u8], group: &[u8]) -> u64 {
 
 /// Whether a call is one for [`KeysHandle::account_for_polls`].
 #[inline]
-pub fn concerns_polls(call: &RedisCall) -> bool {
-    matches!(call.name(), "XREADGROUP" | "XINFO")
+pub(super) fn concerns_polls(call: &RedisCall) -> bool {
+    matches!(call.name(), "XREADGROUP" | "XCLAIM" | "XAUTOCLAIM" | "XINFO")
 }
 
-impl<'a> KeysHandle<'a> {
+/// Returns the calls of a request that has run, each with its reply.
+pub(super) fn answered_calls<'a>(
+    request: &'a WriteRequest,
+    result: &'a mut WriteResult,
+) -> Vec<(&'a RedisCall, &'a mut RedisReply)> {
+    let WriteResult::Executed { results, .. } = result else { return Vec::new() };
+    let mut answered = Vec::new();
+    for (command, result) in request.commands.iter().zip(results.iter_mut()) {
+        if let (KeyCommand::Call(call), KeyCommandResult::Output(reply)) = (command, result) {
+            answered.push((call, reply));
+        }
+    }
+    answered
+}
+
+impl KeysHandle<'_> {
     /// Notes the reads of consumers among calls that have run, and corrects the replies of `XINFO CONSUMERS`.
-    pub fn account_for_polls(self, calls: &'a [RedisCall], replies: &'a mut [RedisReply]) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            calls.iter().for_each(|call| self.note_poll(call));
-            let corrections = calls.iter().zip(replies).map(|(call, reply)| async move {
-                if let ("XINFO", [what, key, group], RedisReply::List(consumers)) = (call.name(), &call.args[..], reply)
-                    && what.eq_ignore_ascii_case(b"CONSUMERS")
-                {
-                    let ages_ms = self.poll_ages_ms(group_hash(call.db, key, group)).await;
-                    consumers.iter_mut().for_each(|consumer| lower_idle_time(consumer, &ages_ms));
-                }
-            });
-            // Together, so that a silent node is waited for once.
-            join_all(corrections).await;
-        })
+    pub(super) async fn account_for_polls(self, answered: Vec<(&RedisCall, &mut RedisReply)>) {
+        let mut corrections = Vec::new();
+        for (call, reply) in answered {
+            self.note_poll(call);
+            if let ("XINFO", [what, key, group], RedisReply::List(consumers)) = (call.name(), &call.args[..], reply)
+                && what.eq_ignore_ascii_case(b"CONSUMERS")
+            {
+                corrections.push(self.lower_idle_times(group_hash(call.db, key, group), consumers));
+            }
+        }
+        // Together, so that a silent node is waited for once.
+        join_all(corrections).await;
     }
 
     pub(super) fn note_poll(self, call: &RedisCall) {
-        for probe in call.consumer_probes() {
-            if let [key, group, consumer] = &probe.args[..] {
+        let note = |args: &[Bytes]| {
+            if let [key, group, consumer, ..] = args {
                 self.inner.consumer_polls.note(group_hash(call.db, key, group), consumer);
             }
+        };
+        match call.name() {
+            "XCLAIM" | "XAUTOCLAIM" => note(&call.args),
+            _ => call.consumer_probes().iter().for_each(|probe| note(&probe.args)),
         }
+    }
+
+    async fn lower_idle_times(self, group: u64, consumers: &mut [RedisReply]) {
+        let ages_ms = self.poll_ages_ms(group).await;
+        consumers.iter_mut().for_each(|consumer| lower_idle_time(consumer, &ages_ms));
     }
 
     /// Returns the time since each consumer's latest read at any node that answers.

@@ -36,7 +36,7 @@ pub mod blocking;
 pub(crate) mod bulk_writes;
 mod call;
 mod compressor;
-pub mod consumer_polls;
+pub(crate) mod consumer_polls;
 mod cross_shard;
 pub mod cursors;
 pub(super) mod flush;
@@ -168,6 +168,10 @@ impl<'a> KeysHandle<'a> {
                 self.report_script_calls(&mut response.body);
                 self.report_script_reads(request, &mut response.body);
                 Box::pin(self.publish_script_messages(&mut response.body)).await;
+            }
+            if request.calls().any(consumer_polls::concerns_polls) {
+                let answered = consumer_polls::answered_calls(request, &mut response.body);
+                Box::pin(self.account_for_polls(answered)).await;
             }
             self.node.count_idempotency_record(request, &response.body);
             check_not_refused(&response.body)?;

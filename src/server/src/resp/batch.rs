@@ -17,7 +17,6 @@ use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::replica::response::WriteTimings;
 use steadfast_service::Node;
 use steadfast_service::commands::placement::CallPlacement;
-use steadfast_service::keys::consumer_polls::concerns_polls;
 use steadfast_service::keys::rounds::ClientCalls;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::prepared::{CallSummary, PreparedCall};
@@ -278,7 +277,7 @@ impl ShardBatch {
 
         // Calls that must be undone together, or tried again in smaller batches, go as a request of their own.
         let mut stages = None;
-        let mut result = if self.commands[0].is_killed {
+        let result = if self.commands[0].is_killed {
             Ok(Ok(vec![KILLED.into()]))
         } else if has_transactions && Mutant::TransactionDivided.is_enabled() {
             Box::pin(mutant_run_one_by_one(sender.node, calls, deadline)).await.map(Ok)
@@ -301,11 +300,6 @@ impl ShardBatch {
             answered.inspect(|(_, its)| stages = *its).map(|(replies, _)| Ok(replies))
         };
 
-        if let Ok(Ok(outputs)) = &mut result
-            && lent.calls.iter().any(concerns_polls)
-        {
-            keys.account_for_polls(&lent.calls, outputs).await;
-        }
         self.conclude(port, sender, lent, BatchRun { result, took: started.elapsed(), stages })
     }
 

@@ -290,6 +290,23 @@ fn a_read_that_finds_nothing_resets_idle_at_every_node_and_changes_no_key() {
 }
 
 #[test]
+fn idle_counts_empty_claims_and_holds_in_transactions() {
+    with_nodes(3, 1, async |nodes| {
+        let watched = |command: &str| format!("WATCH other\r\nMULTI\r\n{command}\r\nEXEC");
+        let polls =
+            [watched("XREADGROUP GROUP g c STREAMS s >"), "XAUTOCLAIM s g c 0 0".into(), "XCLAIM s g c 0 1".into()];
+        nodes.ask(0, "XGROUP CREATE s g 0 MKSTREAM\r\nXGROUP CREATECONSUMER s g c").await;
+        for poll in polls {
+            sleep(Duration::from_secs(5)).await;
+            nodes.ask(0, &poll).await;
+            let info = nodes.ask(1, &watched("XINFO CONSUMERS s g")).await;
+            let idle_ms: u64 = info.split_once("idle :").unwrap().1.split(' ').next().unwrap().parse().unwrap();
+            assert!(idle_ms < 1_000, "after {poll}: {info}");
+        }
+    });
+}
+
+#[test]
 fn the_audit_log_names_the_databases_of_each_swap() {
     with_nodes(3, 1, async |nodes| {
         let (queue, lines) = std::sync::mpsc::sync_channel(9);
