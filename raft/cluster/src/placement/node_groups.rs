@@ -8,11 +8,11 @@
 //!
 //! # Invariants
 //!
-//! 1. Each slot and each node that has joined is in one group.
+//! 1. Each slot is in one group, and so is each node that has joined and has the port for these clients.
 //! 2. Slots stay in their groups unless a node has come or gone: clients keep their maps for ever.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use steadfast_codec::SlotSet;
@@ -33,17 +33,19 @@ const IMBALANCE_DIVISOR: u64 = 5;
 const CANDIDATES_MAX: usize = 200;
 
 /// Returns what should replace the groups of `map`, if anything. `is_at_rest` says whether replicas will stay put.
-/// If the cluster `is_new`, no client has a map of an earlier release.
+/// If the cluster `is_new`, no client has a map of an earlier release. `has_port` says, for the nodes that have reported
+/// it, whether they have the port for cluster clients.
 pub(crate) fn next_node_groups(
     map: &ClusterMap,
     serving: &BTreeSet<NodeId>,
+    has_port: &BTreeMap<NodeId, bool>,
     is_new: bool,
     is_at_rest: impl FnOnce() -> bool,
 ) -> Option<NodeGroups> {
-    if serving.is_empty() {
+    let planner = GroupPlanner { map, serving, has_port };
+    if serving.is_empty() || planner.members().next().is_none() {
         return None;
     }
-    let planner = GroupPlanner { map, serving };
     let recorded = map.node_groups().map(|it| NodeGroups::clone(it)).unwrap_or_default();
     let mut next = recorded.clone();
     planner.update_members(&mut next.groups);
@@ -71,6 +73,7 @@ struct GroupPlanner<'a> {
     map: &'a ClusterMap,
     /// The nodes that can be masters now.
     serving: &'a BTreeSet<NodeId>,
+    has_port: &'a BTreeMap<NodeId, bool>,
 }
 
 /// Slots that go to one group, and the nodes that have their replicas.
@@ -87,7 +90,15 @@ impl SlotRun {
 
 impl GroupPlanner<'_> {
     fn members(&self) -> impl Iterator<Item = NodeId> {
-        self.map.nodes().iter().filter(|(_, record)| record.phase != NodePhase::Joining).map(|(node, _)| *node)
+        let joined = self.map.nodes().iter().filter(|(_, record)| record.phase != NodePhase::Joining);
+        joined.map(|(node, _)| *node).filter(|node| self.counts_as_having_port(*node))
+    }
+
+    /// A node that has not reported stays in or out of the groups, so that a new leader of shard 0 changes nothing.
+    fn counts_as_having_port(&self, node: NodeId) -> bool {
+        let is_listed =
+            || self.map.node_groups().is_none_or(|it| it.groups.iter().any(|group| group.nodes.contains(&node)));
+        self.has_port.get(&node).copied().unwrap_or_else(is_listed)
     }
 
     fn data_shards(&self) -> impl Iterator<Item = &ShardRecord> {
@@ -120,7 +131,7 @@ impl GroupPlanner<'_> {
     fn update_members(&self, groups: &mut [NodeGroup]) {
         let mut free = self.members_outside(groups);
         for group in &mut *groups {
-            group.nodes.retain(|node| self.map.nodes().contains_key(node));
+            group.nodes.retain(|node| self.map.nodes().contains_key(node) && self.counts_as_having_port(*node));
             let replaces_one = |new: &mut NodeId| {
                 let phase = NodePhase::Leaving { replacement: Some(*new) };
                 group.nodes.iter().any(|node| self.map.nodes()[node].phase == phase)

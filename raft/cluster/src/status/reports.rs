@@ -210,7 +210,9 @@ impl StatusMonitor {
 
     /// Returns the node groups that should replace those of `map`, if any should.
     pub fn next_node_groups(&self, map: &ClusterMap) -> Option<NodeGroups> {
-        let serving = self.redis_nodes().into_iter().filter(|it| it.serves_cluster_clients).map(|it| it.node).collect();
+        let nodes = self.redis_nodes();
+        let serving = nodes.iter().filter(|it| it.serves_cluster_clients).map(|it| it.node).collect();
+        let has_port = nodes.iter().filter_map(|it| Some((it.node, it.ports?.redis_cluster.is_some()))).collect_map();
         let is_at_rest = || {
             // A zone that is yet to be recorded would move replicas.
             let has_its_zone =
@@ -220,7 +222,7 @@ impl StatusMonitor {
         // An upgrade restarts each node, or replaces it.
         let is_new =
             self.ctx.directory.current_boot() == BootNumber(1) && map.operations().values().all(|it| it.node.is_none());
-        node_groups::next_node_groups(map, &serving, is_new, is_at_rest)
+        node_groups::next_node_groups(map, &serving, &has_port, is_new, is_at_rest)
     }
 
     pub fn node_reports(&self) -> Vec<NodeReport> {

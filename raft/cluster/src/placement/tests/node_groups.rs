@@ -1,5 +1,7 @@
 //! The groups that Redis Cluster clients see, through a cluster's life.
 
+use std::collections::BTreeMap;
+
 use steadfast_codec::SlotSet;
 use steadfast_state::entry::node_groups::{NodeGroup, NodeGroups};
 
@@ -7,10 +9,17 @@ use super::*;
 use crate::placement::node_groups::next_node_groups;
 
 impl PlacementTestCluster {
+    /// Returns that each node has the port for cluster clients, except for some.
+    fn ports_except(&self, lacking: &[NodeId]) -> BTreeMap<NodeId, bool> {
+        self.map.nodes().keys().map(|node| (*node, !lacking.contains(node))).collect()
+    }
+
     /// Records the groups that are due, and checks that they divide all nodes and all slots.
     fn regroup(&mut self) -> NodeGroups {
         let is_at_rest = policy::is_at_rest(&self.map, &self.up);
-        if let Some(next) = next_node_groups(&self.map, &self.up.reachable, true, || is_at_rest) {
+        if let Some(next) =
+            next_node_groups(&self.map, &self.up.reachable, &self.ports_except(&[]), true, || is_at_rest)
+        {
             assert!(self.apply_command(&MetaCommand::SetNodeGroups(next.into())));
         }
         let recorded = NodeGroups::clone(self.map.node_groups().expect("there are some"));
@@ -140,7 +149,8 @@ fn a_large_shard_is_cut_where_another_group_begins_and_is_not_merged_again() {
 #[test]
 fn after_an_upgrade_a_replica_redirects_until_it_has_been_the_master() {
     let mut cluster = PlacementTestCluster::new(3, 6);
-    let first = next_node_groups(&cluster.map, &cluster.up.reachable, false, || true).unwrap();
+    let first =
+        next_node_groups(&cluster.map, &cluster.up.reachable, &cluster.ports_except(&[]), false, || true).unwrap();
     let mut replicas = first.groups[0].nodes[1..].to_vec();
     replicas.sort_unstable();
     assert_eq!(first.redirecting, replicas);
@@ -149,4 +159,19 @@ fn after_an_upgrade_a_replica_redirects_until_it_has_been_the_master() {
     let after = cluster.regroup();
     replicas.retain(|node| *node != after.groups[0].nodes[0]);
     assert_eq!((after.redirecting.len(), after.redirecting), (1, replicas));
+}
+
+#[test]
+fn only_nodes_that_have_the_port_form_groups() {
+    for (nodes, with_port, sizes) in [(6, 1, &[1][..]), (6, 4, &[4][..]), (9, 6, &[3, 3][..])] {
+        let mut cluster = PlacementTestCluster::new(nodes, 6);
+        let serving: BTreeSet<_> = (1..=with_port).map(NodeId).collect();
+        let has_port = cluster.ports_except(&Vec::from_iter((with_port + 1..=nodes).map(NodeId)));
+        let formed = next_node_groups(&cluster.map, &serving, &has_port, true, || true).unwrap();
+        assert_eq!(formed.groups.iter().map(|group| group.nodes.len()).collect::<Vec<_>>(), sizes);
+        assert!(formed.groups.iter().flat_map(|group| &group.nodes).all(|node| serving.contains(node)));
+        cluster.apply_command(&MetaCommand::SetNodeGroups(formed.into()));
+        // A new leader of shard 0 has no reports yet.
+        assert_eq!(next_node_groups(&cluster.map, &serving, &BTreeMap::new(), true, || true), None);
+    }
 }
