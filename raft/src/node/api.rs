@@ -237,8 +237,8 @@ pub struct RedisNode {
     pub is_local: bool,
     /// `host:port` of the node's plain Redis port, as it last reported. `None`: it never has, as before release 0.3.
     pub address: Option<String>,
-    /// How far the node's Sentinel port is from that port, wrapping; 0 if it has none. `None`: it has not said, as before
-    /// release 0.6.
+    /// How far the node's Sentinel port is from that port, wrapping; 0 if it has none. `None`: it has not said, as
+    /// before release 0.6.
     pub sentinel_offset: Option<u16>,
     /// Whether the node is connected and was heard lately; for the local node, whether it is not stopping.
     pub is_up: bool,

@@ -33,8 +33,8 @@ const IMBALANCE_DIVISOR: u64 = 5;
 const CANDIDATES_MAX: usize = 200;
 
 /// Returns what should replace the groups of `map`, if anything. `is_at_rest` says whether replicas will stay put.
-/// If the cluster `is_new`, no client has a map of an earlier release. `has_port` says, for the nodes that have reported
-/// it, whether they have the port for cluster clients.
+/// If the cluster `is_new`, no client has a map of an earlier release. `has_port` says, for the nodes that have
+/// reported it, whether they have the port for cluster clients.
 pub(crate) fn next_node_groups(
     map: &ClusterMap,
     serving: &BTreeSet<NodeId>,

@@ -135,8 +135,8 @@ impl<'a> StatusHandle<'a> {
         self.inner.ctx.transport().trigger_status_exchange();
     }
 
-    /// Tells the peers the `host:port` at which clients reach the plain Redis port, and how far the Sentinel port is from
-    /// that. Only the first call counts.
+    /// Tells the peers the `host:port` at which clients reach the plain Redis port, and how far the Sentinel port is
+    /// from that. Only the first call counts.
     pub fn advertise_redis_address(self, address: String, sentinel_offset: u16) {
         self.inner.monitor.sentinel_offset.get_or_init(|| sentinel_offset);
         self.inner.monitor.redis_address.get_or_init(|| address);
