@@ -37,7 +37,7 @@ pub struct IdempotencyTable {
 }
 
 impl IdempotencyTable {
-    /// Returns the records of `parents` that belong with `slots`. Of two with one id, the later request's stays.
+    /// Returns the records of `parents` that belong with `slots`.
     pub(crate) fn inherited_from<'a>(
         parents: impl Iterator<Item = &'a Self>,
         slots: &RangeInclusive<Slot>,
@@ -58,12 +58,7 @@ impl IdempotencyTable {
             table.remove((DEADLINE, foreign.deadline, foreign.id));
         }
         for record in parents.into_iter().flat_map(Self::records) {
-            match table.get(record.id) {
-                Some(later) if (record.sequence, record.deadline) <= (later.sequence, later.deadline) => {
-                    table.put(&IdempotencyRecord { slot: record.slot, ..later });
-                }
-                Some(_) | None => table.put(&record),
-            }
+            table.join(&record);
         }
         let last = table.items.iter_rev().next().map(|(_, item)| decode::<(u8, LogTime, u128)>(item.bytes()).1);
         table.inherited = (table.bytes().saturating_sub(counted_bytes), last.unwrap_or_default());
@@ -134,6 +129,24 @@ impl IdempotencyTable {
         let has_own_record =
             command.release.is_some_and(|it| it.has(Feature::SharedLockIdempotencyKeys)) || live(id).is_some();
         Some(if has_own_record { Idempotency { id, ..shared } } else { shared })
+    }
+
+    /// Stores the record of a commit across shards, whose request ran at `now`. That commit locks only its own slots, so
+    /// its client may have used the idempotency key for another slot since.
+    pub(crate) fn put_committed(&mut self, record: &IdempotencyRecord, now: LogTime, release: ReleaseVersion) {
+        if ReleaseVersion::V0_6 <= release && self.get(record.id).is_some_and(|other| now < other.deadline) {
+            self.join(record);
+        } else {
+            self.put(record);
+        }
+    }
+
+    /// Stores a record that was made without sight of this table's. Of two with one id, the later request's stays.
+    fn join(&mut self, record: &IdempotencyRecord) {
+        let Some(other) = self.get(record.id) else { return self.put(record) };
+        let is_earlier = (record.sequence, record.deadline) <= (other.sequence, other.deadline);
+        let later = if is_earlier { &other } else { record };
+        self.put(&IdempotencyRecord { slot: record.slot, ..later.clone() });
     }
 
     pub(crate) fn put(&mut self, record: &IdempotencyRecord) {

@@ -23,7 +23,7 @@ impl Keyspace {
     }
 
     pub(crate) fn put_coordinators_record(&mut self, record: &IdempotencyRecord) {
-        self.idempotency.put(record);
+        self.idempotency.put_committed(record, self.now, self.release);
         self.applied.0 += 1;
     }
 }

@@ -21,6 +21,7 @@ use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementTtlPolicy};
+use steadfast_state::entry::modifiers::Idempotency;
 use steadfast_state::entry::reply::{KeyCommandResult, LogCommandReply, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::two_phase::{CommitId, TwoPhaseStep};
@@ -29,6 +30,7 @@ use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine, SlotUnavailable};
 
 use crate::codec::slot_ranges;
+use crate::idempotency::{FIRST, once};
 use crate::operations::{FILLS, call_for_key, random_calls, snapshot_round_trip};
 
 type ShardParts = Vec<(ShardId, ShardPart)>;
@@ -370,6 +372,20 @@ fn a_prepared_part_locks_the_slots_that_it_read_or_wrote_and_no_others() {
     }
     cluster.finish(true);
     assert_eq!(cluster.commit("INCR a|INCR b|INCR e"), [2, 1, 2].map(RedisReply::Integer));
+}
+
+#[test]
+fn a_prepared_part_does_not_replace_the_idempotency_record_of_a_later_write() {
+    let mut cluster = Cluster::new();
+    let numbered = |text: &str, sequence| once(commands(text), Idempotency { sequence, ..FIRST });
+    // `b` and `f` are on shard 1.
+    cluster.prepare_all(&[numbered("INCR b|INCR a", 1)]);
+    for _ in 0..2 {
+        let state = cluster.shards.get_mut(&SHARDS[0]).expect("it is one of them");
+        apply(state, cluster.now, LogCommand::Write(numbered("INCR f", 2)));
+        cluster.finish(true);
+    }
+    assert_eq!(cluster.commit("INCR b|INCR f"), [2, 2].map(RedisReply::Integer));
 }
 
 /// Runs a request as a leader does: scripts on a copy, and then the entry.
