@@ -58,7 +58,7 @@ impl IdempotencyTable {
             table.remove((DEADLINE, foreign.deadline, foreign.id));
         }
         for record in parents.into_iter().flat_map(Self::records) {
-            table.join(&record);
+            table.join(&record, release);
         }
         let last = table.items.iter_rev().next().map(|(_, item)| decode::<(u8, LogTime, u128)>(item.bytes()).1);
         table.inherited = (table.bytes().saturating_sub(counted_bytes), last.unwrap_or_default());
@@ -91,7 +91,10 @@ impl IdempotencyTable {
             Some(record) if (record.sequence, record.fingerprint) == (request.sequence, request.fingerprint) => {
                 Ok(Some(record))
             }
-            Some(_) => Err(IdempotencyError::KeyReused),
+            Some(_) => match self.get(spare_id(request.id, request.fingerprint)) {
+                Some(spare) if now < spare.deadline && spare.sequence == request.sequence => Ok(Some(spare)),
+                Some(_) | None => Err(IdempotencyError::KeyReused),
+            },
         }
     }
 
@@ -135,18 +138,23 @@ impl IdempotencyTable {
     /// its client may have used the idempotency key for another slot since.
     pub(crate) fn put_committed(&mut self, record: &IdempotencyRecord, now: LogTime, release: ReleaseVersion) {
         if ReleaseVersion::V0_6 <= release && self.get(record.id).is_some_and(|other| now < other.deadline) {
-            self.join(record);
+            self.join(record, release);
         } else {
             self.put(record);
         }
     }
 
     /// Stores a record that was made without sight of this table's. Of two with one id, the later request's stays.
-    fn join(&mut self, record: &IdempotencyRecord) {
+    /// The other stays under a spare id, unless a higher sequence says that its client has gone on.
+    fn join(&mut self, record: &IdempotencyRecord, release: ReleaseVersion) {
         let Some(other) = self.get(record.id) else { return self.put(record) };
         let is_earlier = (record.sequence, record.deadline) <= (other.sequence, other.deadline);
-        let later = if is_earlier { &other } else { record };
+        let (earlier, later) = if is_earlier { (record, &other) } else { (&other, record) };
         self.put(&IdempotencyRecord { slot: record.slot, ..later.clone() });
+        let is_rival = earlier.sequence == later.sequence && earlier.fingerprint != later.fingerprint;
+        if is_rival && ReleaseVersion::V0_6 <= release {
+            self.put(&IdempotencyRecord { id: spare_id(earlier.id, earlier.fingerprint), ..earlier.clone() });
+        }
     }
 
     pub(crate) fn put(&mut self, record: &IdempotencyRecord) {
@@ -208,6 +216,12 @@ impl IdempotencyTable {
         assert!(item.is_some(), "both items of a record are written together");
         self.items.remove(at..at + 1);
     }
+}
+
+/// Returns the id for a request's record while another request's has `id`. Records about locks differ from `id` only in
+/// its lower half.
+fn spare_id(id: u128, fingerprint: u64) -> u128 {
+    id ^ ((u128::from(fingerprint) << 64) | 1)
 }
 
 fn decode<T: Decode>(item: &[u8]) -> T {

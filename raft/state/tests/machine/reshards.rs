@@ -123,6 +123,19 @@ fn merged_shard_has_the_later_time_the_higher_revision_and_the_records_of_both_p
 }
 
 #[test]
+fn a_merge_keeps_the_records_of_two_writes_with_one_idempotency_key() {
+    let increment = |name: &str, fingerprint| {
+        LogCommand::Write(once(commands(&format!("INCR {name}")), Idempotency { fingerprint, ..FIRST }))
+    };
+    let writes = [increment("b", 1), increment("a", 2)];
+    let mut parents = [(0, 8_191), (8_192, Slot::COUNT - 1)].map(shard_owning);
+    let replies = [0, 1].map(|at: usize| apply(&mut parents[at], LogTime(10), writes[at].clone()).replies);
+    parents.iter_mut().for_each(seal);
+    let mut merged = snapshot_round_trip(&derive(ALL_SLOTS, &parents));
+    assert_eq!(writes.map(|write| apply(&mut merged, LogTime(20), write).replies), replies);
+}
+
+#[test]
 fn a_seal_that_moves_the_clock_leaves_sessions_and_records_the_time_that_they_had() {
     let mut parent = shard_owning(ALL_SLOTS);
     let session = |operation: SessionOperation| LogCommand::Write(WriteRequest::session(operation.into()));
