@@ -7,6 +7,7 @@ use steadfast_codec::{Encode, Feature, limits};
 use steadfast_lua::library::called_function;
 use steadfast_lua::sha1_hex;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_raft::routing::sessions::check_not_refused;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
 use steadfast_state::entry::reply::WriteResult;
@@ -105,8 +106,11 @@ impl Node {
             let by_name = fingerprint(request, &modifiers, name_function_or_script);
             modifiers.idempotency = Some(Idempotency { fingerprint: by_name, ..by_code });
         }
-        if let Some(idempotency) = &modifiers.idempotency {
-            self.check_key_unused_here(idempotency, Slot::for_key_bytes(request.record_key()))?;
+        if let Some(idempotency) = &mut modifiers.idempotency {
+            // The local replica may lag, so the request's shard decides: without room, it answers only a repeat.
+            if self.seems_reused_here(idempotency, Slot::for_key_bytes(request.record_key())) {
+                idempotency.table_bytes_max = 0;
+            }
             modifiers.has_slotted_record =
                 restore_attempt.is_none() && self.cluster_has(Feature::SlottedIdempotencyRecords);
         }
@@ -167,14 +171,14 @@ impl Node {
         })
     }
 
-    /// Refuses an idempotency key that a local replica has seen with another request. A request's own shard knows only
-    /// the keys that were used on that shard.
+    /// Whether a local replica has seen an idempotency key with another request. A request's own shard knows only the
+    /// keys that were used on that shard.
     ///
     /// Two shards may each have applied a request with the key, and their repeats must not be refused. Only a replica
     /// with `record_slot` can tell a repeat from a new request.
-    fn check_key_unused_here(&self, request: &Idempotency, record_slot: Slot) -> Result<(), RequestError> {
+    fn seems_reused_here(&self, request: &Idempotency, record_slot: Slot) -> bool {
         if 0 < request.sequence {
-            return Ok(());
+            return false;
         }
         let (mut is_new, mut is_reused) = (false, false);
         for shard in self.local_data_shards() {
@@ -183,10 +187,7 @@ impl Node {
             is_new |= applied.state.owns_slot(record_slot) && !matches!(found, Ok(Some(_)));
             is_reused |= matches!(found, Err(IdempotencyError::KeyReused));
         }
-        if is_new && is_reused {
-            return Err(RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::KeyReused)));
-        }
-        Ok(())
+        is_new && is_reused
     }
 
     /// Returns a node whose writes belong to an attempt of a restore. Without an attempt, the restore fence treats them
@@ -197,6 +198,19 @@ impl Node {
             || self.clone(),
             |_| self.with_modifiers(WriteModifiers { restore_attempt, ..WriteModifiers::default() }),
         )
+    }
+}
+
+/// Returns an error if a request was refused because of its modifiers. One that was given no room for its record has
+/// reused its idempotency key.
+pub(crate) fn check_modifiers_held(request: &WriteRequest, result: &WriteResult) -> Result<(), RequestError> {
+    let refusal = |error| RequestError::NotApplied(RequestRefusal::Idempotency(error));
+    let has_no_room = request.modifiers().idempotency.is_some_and(|it| it.table_bytes_max == 0);
+    match check_not_refused(result) {
+        Err(error) if has_no_room && error == refusal(IdempotencyError::TableFull) => {
+            Err(refusal(IdempotencyError::KeyReused))
+        }
+        checked => checked,
     }
 }
 

@@ -13,7 +13,7 @@ use steadfast_raft::node::api::{
     FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
 use steadfast_raft::routing::read::ReadRequest;
-use steadfast_raft::routing::sessions::{check_not_refused, session_reply};
+use steadfast_raft::routing::sessions::session_reply;
 use steadfast_state::commands::cross_shard::sessions::sequential_key;
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
@@ -30,6 +30,7 @@ use tokio::time::Instant;
 use super::events::pubsub::SubscriptionKind;
 use super::{Node, NodeInner};
 use crate::misplaced::retry_misplaced;
+use crate::modifiers::check_modifiers_held;
 
 pub mod all_keys;
 pub mod blocking;
@@ -174,7 +175,7 @@ impl<'a> KeysHandle<'a> {
                 Box::pin(self.account_for_polls(answered)).await;
             }
             self.node.count_idempotency_record(request, &response.body);
-            check_not_refused(&response.body)?;
+            check_modifiers_held(request, &response.body)?;
 
             // An idempotency record may be of a request that spanned shards before they were merged.
             let is_of_coordinator =

@@ -225,6 +225,26 @@ fn applied_writes_of_two_shards_with_one_idempotency_key_can_both_be_repeated() 
     });
 }
 
+#[test]
+fn a_replica_that_lags_does_not_take_a_repeat_for_a_reused_idempotency_key() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_five(&fabric, 2, 0).await;
+        fabric.set_latency(Duration::from_millis(1), Duration::from_millis(20));
+        for round in 0..20 {
+            let keys = [1, 2].map(|shard| key_on(&hosts, ShardId(shard), &format!("{round}/")));
+            let idempotency_key = IdempotencyKey::new(keys[0].as_bytes(), 0).ok();
+            let modifiers = WriteModifiers { idempotency_key, ..WriteModifiers::default() };
+            let nodes = Vec::from_iter(hosts.iter().map(|host| host.node.with_modifiers(modifiers.clone())));
+            let write_and_repeat = async |words: [&str; 2]| {
+                let first = run(&nodes[round % 5], &words).await;
+                let repeats = join_all(nodes.iter().map(|node| run(node, &words))).await;
+                assert!(first.is_err() || repeats.iter().all(|it| *it == first), "{repeats:?}");
+            };
+            join(write_and_repeat(["INCR", &keys[0]]), write_and_repeat(["INCR", &keys[1]])).await;
+        }
+    });
+}
+
 async fn repeat_during_split(host: &SimHost, fabric: &SimNetwork, check: impl AsyncFn()) {
     fabric.set_latency(Duration::from_millis(4), Duration::from_millis(6));
     let has_ended = Cell::new(false);
