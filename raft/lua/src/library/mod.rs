@@ -132,6 +132,16 @@ pub fn called_function(call: &RedisCall) -> Option<Bytes> {
     script.strip_suffix(CALL_END.as_bytes())?.rsplit(|byte| *byte == b'\'').next().map(Bytes::copy_from_slice)
 }
 
+/// Returns what takes the place of a missing function's script. It names the function, and is no valid Lua.
+pub fn build_stand_in_script(name: &[u8]) -> Bytes {
+    [&b"'"[..], name, CALL_END.as_bytes()].concat().into()
+}
+
+/// Whether the call is an `FCALL` with a [stand-in](build_stand_in_script).
+pub fn is_stand_in(call: &RedisCall) -> bool {
+    call.args.first().is_some_and(|script| script.starts_with(b"'")) && called_function(call).is_some()
+}
+
 /// If `text` is a library's script, returns it with a call of the chunk's argument where the load ends. That is no part
 /// of the script itself, because a leader of an earlier release passes no argument.
 pub(crate) fn with_call_after_load(text: &[u8]) -> Option<Vec<u8>> {

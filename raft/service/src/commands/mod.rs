@@ -5,8 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, ReleaseVersion, Slot};
+use steadfast_lua::library;
 use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use steadfast_state::commands;
+use steadfast_state::commands::eval::{FCALL, FCALL_RO, NO_FUNCTION};
 use steadfast_state::commands::key::sort;
 use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::commands::script_host::ScriptHost;
@@ -49,6 +51,22 @@ impl CommandsHandle<'_> {
         };
         let (operation, _) = commands::CommandSpec::by_name(name).ok_or_else(unknown)?;
         self.validate_call(db, operation, args)
+    }
+
+    /// Like [`Self::parse_call`], but the `FCALL` of a missing function gets a [stand-in](library::is_stand_in). Such a
+    /// call must not run, but may be the repeat of one that has.
+    pub fn parse_call_or_stand_in(self, db: Database, name: &[u8], mut args: Vec<Bytes>) -> Result<RedisCall, Failure> {
+        if ![FCALL.name, FCALL_RO.name].iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())) {
+            return self.parse_call(db, name, args);
+        }
+        match self.parse_call(db, name, args.clone()) {
+            Err(why) if why == NO_FUNCTION => {
+                let (operation, _) = commands::CommandSpec::by_name(name).expect("it is listed");
+                args[0] = library::build_stand_in_script(&args[0]);
+                Ok(RedisCall::in_db(operation, db, args))
+            }
+            parsed => parsed,
+        }
     }
 
     /// Validates a call from an operation's number and arguments.

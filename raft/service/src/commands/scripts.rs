@@ -24,7 +24,7 @@ use steadfast_io::transport::call::{PeerCall, PendingCall, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_lua::library;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::commands::eval::{FCALL, FCALL_RO};
+use steadfast_state::commands::eval::{FCALL, FCALL_RO, NO_FUNCTION};
 use steadfast_state::commands::script::NOT_BUSY;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::Failure;
@@ -244,7 +244,7 @@ impl<'a> CommandsHandle<'a> {
             return Ok(call);
         }
         let libraries = self.node.settings().libraries();
-        let (library, function) = libraries.find_function(&call.args[0]).ok_or("Function not found")?;
+        let (library, function) = libraries.find_function(&call.args[0]).ok_or(NO_FUNCTION)?;
         if function.flags.iter().any(|flag| flag == "no-writes") {
             (call.operation, _) = CommandSpec::by_name(FCALL_RO.name.as_bytes()).expect("it is listed");
         } else if operation.name == FCALL_RO.name {

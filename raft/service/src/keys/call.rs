@@ -2,8 +2,8 @@
 
 use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, Revision};
-use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, ShardResponse};
+use steadfast_codec::types::{Database, Key, Revision};
+use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::read::ReadRequest;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
@@ -106,6 +106,29 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<WriteResult, RequestError>> {
         Box::pin(async move { Ok(self.write(transaction_of(watched, calls), deadline).await?.body) })
+    }
+
+    /// Returns the recorded result of calls that have run under the handle's idempotency key. It never runs them.
+    pub fn find_recorded_result(
+        self,
+        calls: Vec<RedisCall>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Option<ShardResponse<WriteResult>>, RequestError>> {
+        Box::pin(async move {
+            if self.node.modifiers.as_ref().is_none_or(|it| it.idempotency_key.is_none()) {
+                return Ok(None);
+            }
+            // A shard looks for the record before it checks the watched keys, and no key has this revision.
+            let mut request = transaction_of(Vec::new(), calls);
+            let key = Key::new(Database::ZERO, request.record_key().to_vec().into()).expect("its size was checked");
+            let predicate = Predicate::Unchanged { revision: Revision(u64::MAX), since: None };
+            request.conditions.push(Condition { key, predicate });
+            match self.write(request, deadline).await {
+                Ok(response) => Ok(Some(response).filter(|it| !matches!(it.body, WriteResult::ConditionFailed { .. }))),
+                Err(RequestError::NotApplied(RequestRefusal::Idempotency(_) | RequestRefusal::Session(_))) => Ok(None),
+                Err(error) => Err(error),
+            }
+        })
     }
 
     /// Runs calls atomically, and undoes them if their replies exceed the ordinary limit on a reply's size: the caller

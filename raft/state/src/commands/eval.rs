@@ -3,8 +3,10 @@
 use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_integer};
 use super::cost::CommandCost;
 use super::{CommandHandler, CommandSpec, KeySpec};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
+
+pub const NO_FUNCTION: Failure = Failure::from_static(FailureKind::Generic, "Function not found");
 
 const EVAL_SYNOPSIS: &str = "script numkeys [key ...] [arg ...]";
 const EVALSHA_SYNOPSIS: &str = "sha1 numkeys [key ...] [arg ...]";

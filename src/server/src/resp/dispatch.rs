@@ -681,10 +681,11 @@ impl RedisSession {
                 return Err(why.into());
             }
         }
-        let Some((number, operation)) = CommandSpec::by_name(&args[0]) else {
+        let Some((_, operation)) = CommandSpec::by_name(&args[0]) else {
             return Err(COMMANDS.unhandled_command_error(self, args));
         };
-        match self.port.node.commands().validate_call(self.db_for_next_command(), number, deep_copy_args(&args[1..])) {
+        let (db, rest) = (self.db_for_next_command(), deep_copy_args(&args[1..]));
+        match self.port.node.commands().parse_call_or_stand_in(db, &args[0], rest) {
             Err(why) if is_error_deferred_to_exec(operation, &args[1..], &why) => Ok(None),
             Err(why) => Err(why),
             // Some clients follow only the redirect of a queued command, and not that of `EXEC`.

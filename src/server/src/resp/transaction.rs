@@ -8,11 +8,13 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_codec::{Feature, limits};
 use steadfast_lua::declares_no_writes;
+use steadfast_lua::library::is_stand_in;
 use steadfast_service::Node;
 use steadfast_service::commands::CROSSSLOT;
 use steadfast_service::keys::blocking::ContestedKeys;
 use steadfast_service::modifiers::WriteModifiers;
 use steadfast_state::commands::args::parse_db;
+use steadfast_state::commands::eval::NO_FUNCTION;
 use steadfast_state::commands::key::keyspace::{KeyspaceCommand, is_info_section_asked};
 use steadfast_state::commands::{CommandSpec, KeySpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -372,9 +374,7 @@ impl MultiState {
         }
         if !functions.is_empty() {
             port.sync_cluster_map().await?;
-            reparse_queued_fcalls(node, &mut calls, functions, calls_bytes_max).map_err(|why| {
-                Failure::new(FailureKind::Discarded, format!("Transaction discarded because of: {why}"))
-            })?;
+            reparse_queued_fcalls(node, &mut calls, functions, calls_bytes_max).map_err(|why| discarded_error(&why))?;
         }
         let keys = watched.iter().map(|watched| watched.key.as_bytes());
         let slots = keys.chain(calls.iter().flat_map(RedisCall::keys)).map(Slot::for_key_bytes);
@@ -388,7 +388,14 @@ impl MultiState {
         let deadline = port.deadline();
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
         let modified = modifiers.map(|modifiers| node.with_modifiers(*modifiers));
-        match modified.as_ref().unwrap_or(node).keys().exec_transaction(watched, calls, deadline).await {
+        let node = modified.as_ref().unwrap_or(node);
+        let executed = if calls.iter().any(is_stand_in) {
+            let recorded = node.keys().find_recorded_result(calls, deadline).await;
+            recorded.transpose().ok_or_else(|| discarded_error(&NO_FUNCTION))?.map(|response| response.body)
+        } else {
+            node.keys().exec_transaction(watched, calls, deadline).await
+        };
+        match executed {
             Ok(WriteResult::Undone(why)) => Err(why.to_execabort_error()),
             Ok(result) => Ok(result.into_call_replies().map(|mut outputs| {
                 nulls.iter().zip(&mut outputs).for_each(|(nulls, output)| nulls.mark(output));
@@ -399,11 +406,15 @@ impl MultiState {
     }
 }
 
+fn discarded_error(why: &Failure) -> Failure {
+    Failure::new(FailureKind::Discarded, format!("Transaction discarded because of: {why}"))
+}
+
 fn too_long_error(node: &Node, setting: &str, limit: usize) -> Failure {
     format!("the transaction is too long: {setting} is {limit}{}", node.commands().request_limits_hint()).into()
 }
 
-/// Replaces the code of queued `FCALL`s by their functions' current code.
+/// Replaces the code of queued `FCALL`s by their functions' current code, or by stand-ins.
 fn reparse_queued_fcalls(
     node: &Node,
     calls: &mut [RedisCall],
@@ -412,8 +423,8 @@ fn reparse_queued_fcalls(
 ) -> Result<(), Failure> {
     let mut bytes: usize = calls.iter().map(RedisCall::encoded_bytes).sum();
     for (index, head) in functions {
-        let call =
-            node.commands().parse_call(calls[index].db, &head[0], [&head[1..], &calls[index].args[1..]].concat())?;
+        let args = [&head[1..], &calls[index].args[1..]].concat();
+        let call = node.commands().parse_call_or_stand_in(calls[index].db, &head[0], args)?;
         bytes = bytes - calls[index].encoded_bytes() + call.encoded_bytes();
         if calls_bytes_max < bytes {
             return Err(too_long_error(node, "request_bytes_max", node.commands().request_limits().request_bytes_max));

@@ -69,7 +69,7 @@ pub(super) fn parse_body_args(bytes: &[u8]) -> Result<Vec<Bytes>, Box<Problem>> 
     words.ok_or_else(|| bad_command_error("a command is its name and its words: texts and numbers".to_owned()))
 }
 
-fn bad_command_error(why: String) -> Box<Problem> {
+pub(super) fn bad_command_error(why: String) -> Box<Problem> {
     ErrorCode::BadCommand.with_hint(why, EXAMPLE)
 }
 
@@ -93,7 +93,7 @@ pub(super) async fn authorize_and_parse_call(
     if is_evalsha(&words[0]) {
         node.commands().fetch_scripts(rest.get(..1).unwrap_or_default()).await;
     }
-    node.commands().parse_call(db, &words[0], rest).map_err(|why| bad_command_error(why.to_string()))
+    node.commands().parse_call_or_stand_in(db, &words[0], rest).map_err(|why| bad_command_error(why.to_string()))
 }
 
 /// Returns an argument's bytes. Numbers are taken as written: `1.5` equals `"1.5"`.
@@ -148,6 +148,26 @@ pub(super) fn reply_to_json(output: &RedisReply) -> Result<Word, Box<Problem>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::fixture::run_test_on_in_memory_http;
+
+    #[test]
+    fn a_repeat_gets_its_reply_after_its_function_was_removed() {
+        run_test_on_in_memory_http(2, async |http| {
+            let library = |function: &str| {
+                let code = format!(
+                    "#!lua name=lib\nredis.register_function('{function}', function(k) return redis.call('INCR', k[1]) end)"
+                );
+                serde_json::json!({ "code": code }).to_string()
+            };
+            let call = r#"["FCALL", "f", 1, "app:n"]"#;
+            for function in ["f", "g"] {
+                http.request_text("admin", "POST /v1/libraries", &library(function)).await;
+                assert_eq!(http.request_text("admin", "POST /v1/command old", call).await.trim(), r#"{"result":1}"#);
+            }
+            let refusal = http.request_text("admin", "POST /v1/command new", call).await;
+            assert!(refusal.contains("bad-command") && refusal.contains("Function not found"), "{refusal}");
+        });
+    }
 
     /// `unknown` tells the client to read before retrying.
     #[test]

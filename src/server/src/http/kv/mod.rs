@@ -5,9 +5,11 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use steadfast_client::api::problem::{Problem, Retry};
+use steadfast_lua::library::is_stand_in;
 use steadfast_raft::node::api::{ForwardingMode, RequestError, WriteTimings};
 use steadfast_service::Node;
 use steadfast_service::keys::blocking::LongPollReadError;
+use steadfast_state::commands::eval::NO_FUNCTION;
 use steadfast_state::entry::reply::KeyCommandResult;
 use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
 use steadfast_state::permissions::CommandPermission;
@@ -165,6 +167,17 @@ pub(super) async fn handle_command(
     let deadline = started + asked.timeout;
     let words = command::parse_body_args(&body::read_body(body, command::BODY_BYTES_MAX, deadline).await?)?;
     let call = command::authorize_and_parse_call(&node, asked.db, words, deadline).await?;
+    if is_stand_in(&call) {
+        return match node.keys().find_recorded_result(vec![call], deadline).await {
+            Ok(Some(recorded)) => {
+                let answered = recorded.map(|it| it.into_call_replies().expect("only replies are recorded"));
+                let _first = app.capacity.wait_to_render(answered.body[0].approx_bytes()).await;
+                Ok(response::command_response(&answered))
+            }
+            Ok(None) => Err(command::bad_command_error(NO_FUNCTION.to_string())),
+            Err(error) => error_or_redirect(&error, RequestKind::Write, &node, &head.uri),
+        };
+    }
     let node = if call.is_lua() {
         let default = || ClientLogin::as_default_user(&node, caller.client.address).actor;
         let actor = app.login.as_ref().map_or_else(default, |login| login.actor.clone());

@@ -119,6 +119,30 @@ fn fcall_is_known_by_its_function_to_a_repeat_and_in_the_slow_log() {
 }
 
 #[test]
+fn a_repeat_gets_its_reply_after_its_function_was_deleted_and_a_new_call_runs_nothing() {
+    for shards in [1, 6] {
+        with_port(shards, async |port| {
+            let mut client = RespTestClient::connect(&port);
+            let code = "#!lua name=lib\nredis.register_function('f', function(k) return redis.call('INCR', k[1]) end)";
+            let load = encode_command(&["FUNCTION", "LOAD", code]);
+            let once = |key: &str| format!("MULTI\r\nFCALL f 1 a\r\nINCR b\r\nIDEMPOTENT {key}\r\nEXEC");
+            client.run_encoded(&load).await;
+            let first = client.run_inline(&once("old")).await;
+            assert!(first.ends_with("*3 :1 :1 +OK"), "{first}");
+            assert_eq!(client.run_inline("FUNCTION DELETE lib").await, "+OK");
+            assert_eq!(client.run_inline(&once("old")).await, first);
+            let refused = client.run_inline(&once("new")).await;
+            assert!(
+                refused.ends_with("-EXECABORT Transaction discarded because of: ERR Function not found"),
+                "{refused}"
+            );
+            client.run_encoded(&load).await;
+            assert!(client.run_inline(&once("new")).await.ends_with("*3 :2 :2 +OK"));
+        });
+    }
+}
+
+#[test]
 fn a_malformed_subcommand_aborts_the_transaction() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
