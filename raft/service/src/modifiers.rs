@@ -1,19 +1,22 @@
 //! What a client may ask of any write: that it is fenced, that its keys are ephemeral, and that it takes effect once.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use rand::RngExt as _;
 use sha2::{Digest, Sha256};
-use steadfast_codec::types::{Slot, TtlMs};
+use steadfast_codec::types::{Key, Revision, Slot, TtlMs};
 use steadfast_codec::{Encode, Feature, limits};
 use steadfast_lua::library::called_function;
 use steadfast_lua::sha1_hex;
-use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use steadfast_raft::routing::sessions::check_not_refused;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
 use steadfast_state::entry::reply::WriteResult;
-use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
+use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::session::{Fence, SessionCommand, SessionId, SessionOperation};
 use steadfast_sys::mutant::Mutant;
+use steadfast_sys::runtime;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -73,6 +76,44 @@ impl Node {
             key.item = u32::try_from(index).expect("a batch is short");
         }
         self.with_modifiers(modifiers)
+    }
+
+    /// Returns whether the caller may bring about an effect that is in no log, such as a message. Of the attempts with
+    /// this handle's idempotency key and the same `words`, at most one may. The record of that is in the shard of
+    /// `beside`, which all attempts must name alike.
+    pub fn is_first_attempt<'a>(
+        &'a self,
+        words: &'a [Bytes],
+        beside: Option<Key>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<bool, RequestError>> {
+        Box::pin(async move {
+            let key = self.modifiers.as_ref().and_then(|it| it.idempotency_key.as_ref());
+            let Some(key) = key.filter(|_| self.cluster_has(Feature::WriteModifiers)) else { return Ok(true) };
+
+            // Programs send one key with all requests of a job, so each effect gets a record of its own.
+            let mut hash = Sha256::new();
+            for word in std::iter::once(&key.text).chain(words) {
+                hash.update((word.len() as u64).to_be_bytes());
+                hash.update(word);
+            }
+            let text = Bytes::copy_from_slice(&hash.finalize());
+            let beside = beside.unwrap_or_else(|| Key::try_from(text.clone()).expect("a hash is short"));
+            let idempotency_key = Some(IdempotencyKey { text, sequence: 0, item: u32::MAX });
+            let node = self.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
+
+            // The request changes nothing. It differs in each attempt, so the record of the first refuses the others.
+            let predicate = Predicate::RevisionIs(Revision(runtime::task_rng().random()));
+            let conditions = vec![Condition { key: beside, predicate }];
+            let mut request = WriteRequest::transaction(conditions, Vec::new(), Vec::new(), 0);
+            Box::pin(node.add_modifiers(&mut request, deadline)).await?;
+            let response = self.inner.router.send(&request, ForwardingMode::Proxy, deadline).await?;
+            node.count_idempotency_record(&request, &response.body);
+            match check_modifiers_held(&request, &response.body) {
+                Err(RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::KeyReused))) => Ok(false),
+                checked => checked.map(|()| true),
+            }
+        })
     }
 
     /// Adds the modifiers of this handle to a request. A batch's options must not be filled in yet.

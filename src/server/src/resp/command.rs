@@ -121,6 +121,13 @@ pub(super) fn is_keyword(arg: &[u8], name: &str) -> bool {
     arg.eq_ignore_ascii_case(name.as_bytes())
 }
 
+/// Whether a connection command does something that other clients can see.
+pub(super) fn has_effects(command: &ConnectionCommandSpec, args: &[Bytes]) -> bool {
+    command.has_flag(ConnectionCommandFlag::Publishes)
+        || command.has_flag(ConnectionCommandFlag::Changes)
+        || command.audit_action(args).is_some()
+}
+
 /// Begins the declaration of a connection command.
 pub(super) const fn declare_command(
     name: &'static str,

@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep};
 use super::attended::run_attended;
 use super::batch::RespShardBatchExecutor;
 use super::clients::RedisClientDisconnected;
-use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, is_keyword};
+use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, has_effects, is_keyword};
 use super::commands::{COMMANDS, add_modifier, answer_keyless_subcommand, is_keyless_subcommand};
 use super::parser::RespRequest;
 use super::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline};
@@ -740,13 +740,6 @@ fn shown_arg_count(args: &[Bytes], needs_login: bool) -> Option<usize> {
         }
         None => CommandSpec::by_name(&args[0]).map(|_| args.len()),
     }
-}
-
-/// Whether a connection command does something that other clients can see.
-fn has_effects(command: &ConnectionCommandSpec, args: &[Bytes]) -> bool {
-    command.has_flag(ConnectionCommandFlag::Publishes)
-        || command.has_flag(ConnectionCommandFlag::Changes)
-        || command.audit_action(args).is_some()
 }
 
 /// Whether a command may change keys, locks or functions, or publish.

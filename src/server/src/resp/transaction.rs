@@ -108,6 +108,17 @@ impl MultiState {
         self.queue.as_ref().map(|queue| (&queue.calls[..], &queue.deferred))
     }
 
+    /// Returns `node` with the open transaction's idempotency key, if it has one, and the transaction's first key.
+    pub(super) fn with_idempotency_key(&self, node: &Node) -> Option<(Node, Option<Key>)> {
+        let queue = self.queue.as_ref()?;
+        let modifiers = queue.modifiers.as_deref().filter(|it| it.idempotency_key.is_some())?;
+        let first = queue.calls.iter().flat_map(RedisCall::keys).next();
+        Some((
+            node.with_modifiers(modifiers.clone()),
+            first.and_then(|it| Key::try_from(Bytes::copy_from_slice(it)).ok()),
+        ))
+    }
+
     pub(super) fn selected_db(&self) -> Option<Database> {
         self.queue.as_ref()?.db
     }

@@ -2,15 +2,23 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
-use steadfast_state::failure::FailureKind;
+use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
 use super::keyless::{answer_keyless_subcommand, is_keyless_subcommand};
 use crate::resp::command::ConnectionCommandHandler::Subscription;
-use crate::resp::command::{ConnectionCommandContext, ConnectionCommandFlag, RespHandlerResult};
+use crate::resp::command::{
+    ConnectionCommandContext, ConnectionCommandFlag, ConnectionCommandTable, RespHandlerResult, has_effects,
+};
 use crate::resp::publish::{PendingPublish, is_publish};
-use crate::resp::reply::report_reply;
+use crate::resp::reply::{report_reply, request_error_reply};
+
+const SENT_BEFORE: Failure = Failure::from_static(
+    FailureKind::OutcomeUnknown,
+    "an earlier attempt with this idempotency key had this command, whose reply is not kept; check its effect",
+);
 
 pub(super) async fn watch(
     ConnectionCommandContext { session, args, .. }: ConnectionCommandContext<'_>,
@@ -42,6 +50,7 @@ pub(super) async fn handle_exec(
     let (started, port) = (Instant::now(), &session.port);
     let crosses_shards = session.transaction.crosses_shards(port);
     let node = session.node_for_calls().clone();
+    let keyed = session.transaction.with_idempotency_key(&node);
     let executed = session.transaction.exec(port, &node).await;
     if crosses_shards {
         port.slow_commands().record_cross_shard_exec(&session.client, port.node.wall_ms(), started.elapsed());
@@ -60,11 +69,26 @@ pub(super) async fn handle_exec(
     for (index, args) in reports {
         outputs[index] = with_keyspace_section(table.run(session, &args).await, &outputs[index]);
     }
+    // The transaction's record does not cover its connection commands.
+    let is_first_attempt = match keyed.map(|keyed| (keyed, words_with_effects(table, &deferred))) {
+        Some(((node, first_key), words)) if !words.is_empty() => {
+            node.is_first_attempt(&words, first_key, session.port.deadline()).await
+        }
+        Some(_) | None => Ok(true),
+    };
     let mut published = Vec::new();
     let mut replies = Vec::with_capacity(outputs.len() + deferred.len());
     let mut outputs = outputs.into_iter();
     for (position, args) in deferred {
         replies.extend(outputs.by_ref().take(position - replies.len()));
+        if is_first_attempt != Ok(true) && is_seen_by_others(table, &args) {
+            replies.push(match &is_first_attempt {
+                Ok(_) if is_publish(&args) => RedisReply::Integer(0),
+                Ok(_) => SENT_BEFORE.into(),
+                Err(error) => request_error_reply(error).into(),
+            });
+            continue;
+        }
         if is_publish(&args) {
             published.push((position, PendingPublish::send(table, session, &args).await));
             replies.push(RedisReply::Nil);
@@ -90,6 +114,14 @@ pub(super) async fn handle_exec(
         replies[position] = pending.reply().await;
     }
     Ok(RedisReply::List(replies))
+}
+
+fn is_seen_by_others(table: ConnectionCommandTable, args: &[Bytes]) -> bool {
+    table.find_by_name(&args[0]).is_some_and(|command| has_effects(command, args))
+}
+
+fn words_with_effects(table: ConnectionCommandTable, deferred: &[(usize, Vec<Bytes>)]) -> Vec<Bytes> {
+    deferred.iter().map(|(_, args)| args).filter(|args| is_seen_by_others(table, args)).flatten().cloned().collect()
 }
 
 /// Replaces the last section of the node's `INFO`, about keys, by what the shard had at its place in a transaction.

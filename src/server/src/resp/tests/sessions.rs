@@ -202,6 +202,28 @@ fn idempotent_transaction_counts_once_whatever_its_repeat_watches_or_the_script_
 }
 
 #[test]
+fn a_repeated_transaction_neither_publishes_nor_administers_again() {
+    with_port(6, async |port| {
+        let (mut client, mut subscriber) = (RespTestClient::connect(&port), RespTestClient::connect(&port));
+        subscriber.send("SUBSCRIBE c\r\n").await;
+        subscriber.read_until(":1").await;
+        for (key, commands, first, repeat) in [
+            ("a", "INCR n\r\nPUBLISH c 1\r\nECHO e", "+OK :1 :1 $1 e", "+OK :1 :0 $1 e"),
+            ("b", "PUBLISH c 2", "*2 +OK :1", "*2 +OK :0"),
+            ("b", "PUBLISH c 3", "*2 +OK :1", "*2 +OK :0"),
+            ("c", "SCRIPT FLUSH", "*2 +OK +OK", "check its effect"),
+        ] {
+            for expected in [first, repeat] {
+                let replies = client.run_inline(&format!("MULTI\r\nIDEMPOTENT {key}\r\n{commands}\r\nEXEC")).await;
+                assert!(replies.ends_with(expected), "{commands}: {replies}");
+            }
+        }
+        client.run_inline("PUBLISH c last").await;
+        assert_eq!(subscriber.read_until("last").await.matches("message").count(), 4);
+    });
+}
+
+#[test]
 fn a_session_does_not_own_the_keys_from_which_it_only_takes() {
     for shards in [1, 6] {
         with_port(shards, async |port| {
