@@ -249,10 +249,10 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("POST", "/v1/publish", "publish", call!(channels::handle_publish))
         .summary("Sends the body to the current subscribers of a channel, at most once.")
         .with_metric_label_and_access("publish", RequiredAccess::Channel)
-        .parameters(&["channel", "timeout"])
+        .parameters(&["channel", "idempotency_key", "timeout"])
         .body(BodyKind::Bytes)
         .responses(&[ok_json_response::<PublishAnswer>("The message was published.")])
-        .error_statuses(&[400, 403, 408, 413, 415, 503]),
+        .error_statuses(&[400, 403, 408, 413, 415, 503, 504, 507]),
     declare_route("GET", "/v1/subscribe", "subscribe", Immediate(channels::handle_subscribe))
         .summary("Streams new channel messages, at most once.")
         .with_metric_label_and_access("subscribe", RequiredAccess::Channel)

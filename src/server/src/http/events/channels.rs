@@ -15,6 +15,7 @@ use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_service::Node;
 use steadfast_service::events::pubsub::{Delivery, Subscriber, SubscriptionKind, SubscriptionLimitError};
+use steadfast_service::modifiers::WriteModifiers;
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
@@ -23,7 +24,8 @@ use tokio::time::{Instant, sleep};
 
 use super::stream::{AdmittedEventStream, EventFraming, HttpEventStreamProducer};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
-use crate::http::problem::{ErrorCode, no_cluster};
+use crate::http::modifiers::parse_idempotency_key;
+use crate::http::problem::{ErrorCode, RequestKind, no_cluster, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
 use crate::http::{auth, body};
@@ -41,8 +43,18 @@ pub(in crate::http) async fn handle_publish(
     let channel = query.get(QueryParam::Channel).ok_or_else(|| refuse("no channel given".into()))?;
     body::reject_content_encoding(&head.headers)?;
     app.node.cluster_id().ok_or_else(no_cluster)?;
+    let idempotency_key = parse_idempotency_key(&head.headers, None)?;
     let message = body::read_value(body, &app.node, deadline).await?.into_bytes();
     check_channel_access(&app.node, &CommandPermission::PUBLISH, channel.as_bytes())?;
+    // A name that is too long is refused below, also in a repeat.
+    if idempotency_key.is_some() && channel.len() <= limits::CHANNEL_BYTES_MAX {
+        let node = app.node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
+        let words = [Bytes::copy_from_slice(channel.as_bytes()), message.clone()];
+        let is_first = node.is_first_attempt(&words, None, deadline).await;
+        if !is_first.map_err(|error| request_error_to_problem(&error, RequestKind::Write, &node.status().cluster()))? {
+            return Ok(json_response(StatusCode::OK, &PublishAnswer { local_subscribers: 0 }));
+        }
+    }
     let published = app.node.events().publish(SubscriptionKind::Channel, channel.as_bytes(), &message).await;
     let local_subscribers = published.map_err(|error| refuse(error.to_string()))?;
     Ok(json_response(StatusCode::OK, &PublishAnswer { local_subscribers }))
@@ -270,6 +282,18 @@ mod tests {
                 node.events().publish(SubscriptionKind::Channel, b"news", &message).await.unwrap();
             }
             assert!(subscription.next_chunk().await.unwrap_err().contains("too slowly"));
+        });
+    }
+
+    #[test]
+    fn a_message_with_an_idempotency_key_is_published_once() {
+        run_test_on_in_memory_http(2, async |connection| {
+            let _stream = connection.send_request(Some("admin"), "GET /v1/subscribe?channel=a", "").await;
+            for (key, message, count) in [("job", "x", 1), ("job", "x", 0), ("job", "y", 1), ("next", "x", 1)] {
+                let line = format!("POST /v1/publish?channel=a {key}");
+                let answer = connection.request_text("admin", &line, message).await;
+                assert_eq!(answer.trim(), format!(r#"{{"local_subscribers":{count}}}"#), "{key} {message}");
+            }
         });
     }
 
