@@ -228,6 +228,17 @@ fn cluster_wait_ends_despite_an_unresponsive_advertised_address() {
 }
 
 #[test]
+fn commands_that_ignore_an_idempotency_key_say_so() {
+    for (words, is_ignored) in [("register k v -- true", true), ("lock l -- true", true), ("incr k", false)] {
+        // The empty token ends the command before it connects.
+        let flags = ["--token-file=/dev/null", "--idempotency-key=job"];
+        let ended = Command::new(PROGRAM).env_clear().args(flags).args(words.split(' ')).output();
+        let said = String::from_utf8(ended.expect("it starts").stderr).expect("it is text");
+        assert_eq!(said.contains("--idempotency-key has no effect"), is_ignored, "{words}: {said}");
+    }
+}
+
+#[test]
 fn commands_that_ignore_the_database_say_so() {
     for (words, is_ignored) in [
         ("--db 3 lock l -- true", true),

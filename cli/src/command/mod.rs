@@ -171,10 +171,23 @@ impl CliCommand {
         print_stderr(&format!("warning: --db has no effect here: {why}"));
     }
 
+    /// Whether the command heeds or refuses `--idempotency-key`.
+    fn reads_idempotency_key(&self) -> bool {
+        matches!(
+            self,
+            Self::Put(_) | Self::Del(_) | Self::Incr(_) | Self::Txn(_) | Self::Batch(_) | Self::Do(_) | Self::Import(_)
+        )
+    }
+
     async fn execute(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         self.check_database(globals.db)?;
         if !globals.quiet {
             self.warn_of_ignored_database(globals.db);
+            if globals.idempotency_key.is_some() && !self.reads_idempotency_key() {
+                print_stderr(
+                    "warning: --idempotency-key has no effect here: it is for put, del, incr, txn, batch and do",
+                );
+            }
         }
         let client = globals.build_client()?;
         let runs_long = matches!(&self, Self::Watch(_) | Self::Lock(_) | Self::Elect(_));
