@@ -215,7 +215,7 @@ def use_cache(name: str, client: Any) -> None:
         with client.pipeline(transaction=False) as pipeline:
             for key, page in zip(keys, client.mget(keys)):
                 if page is None:
-                    pipeline.set(key, f"{key} ".ljust(100, "x"))
+                    pipeline.set(key, f"{key} ".ljust(200, "x"))
                 elif not page.startswith(f"{key} "):
                     record(wrong=f"{key} has the value {page:.40}")
             pipeline.execute()

@@ -17,7 +17,8 @@ from sites import Site
 from testbed import Tool
 
 HERE = Path(__file__).resolve().parent
-PAGE_BYTES = 100
+# A full cache has a little over two million of these.
+PAGE_BYTES = 200
 PIPELINE_BYTES = 200_000
 
 
@@ -82,7 +83,7 @@ class Shop(contextlib.ExitStack):
         """As the administrator, through the balancer."""
         return Client(self.site.balancer_port("redis"))
 
-    def store_pages(self, total_bytes: int, page_bytes: int = PAGE_BYTES, bytes_per_s: float = 8e6) -> None:
+    def store_pages(self, total_bytes: int, page_bytes: int = PAGE_BYTES, bytes_per_s: float = 12e6) -> None:
         """Stores new pages at most at this rate. A cache that evicts must refuse none."""
         count, began = max(1, PIPELINE_BYTES // page_bytes), time.monotonic()
         with self.connect() as client:
@@ -98,11 +99,11 @@ class Shop(contextlib.ExitStack):
 
     def fill(self, keys_min: int) -> int:
         """Stores pages until the cache has that many keys, and evicts. Returns how many it has."""
-        for _ in range(40):
+        for _ in range(50):
             evicted = self.statistic("evicted_keys")
-            self.store_pages(200_000 * PAGE_BYTES)
+            self.store_pages(100_000 * PAGE_BYTES)
             with self.connect() as client:
                 keys: int = client.ask("DBSIZE")
             if keys >= keys_min and self.statistic("evicted_keys") > evicted:
                 return keys
-        raise AssertionError(f"after eight million pages the cache has {keys} keys, where it should be full with {keys_min}")
+        raise AssertionError(f"after five million pages the cache has {keys} keys, where it should be full with {keys_min}")

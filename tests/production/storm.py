@@ -13,7 +13,7 @@ from pathlib import Path
 ca, token_file, count, *addresses = sys.argv[1:]
 context = ssl.create_default_context(cafile=ca)
 request = f"AUTH web {Path(token_file).read_text().strip()}\r\nEXISTS shop:count:0\r\n".encode()
-writers = []
+writers: list[asyncio.StreamWriter] = []
 
 
 async def visit(address: str) -> str:
