@@ -134,8 +134,8 @@ impl IdempotencyTable {
         Some(if has_own_record { Idempotency { id, ..shared } } else { shared })
     }
 
-    /// Stores the record of a commit across shards, whose request ran at `now`. That commit locks only its own slots, so
-    /// its client may have used the idempotency key for another slot since.
+    /// Stores the record of a commit across shards, whose request ran at `now`. That commit locks only its own slots,
+    /// so its client may have used the idempotency key for another slot since.
     pub(crate) fn put_committed(&mut self, record: &IdempotencyRecord, now: LogTime, release: ReleaseVersion) {
         if ReleaseVersion::V0_6 <= release && self.get(record.id).is_some_and(|other| now < other.deadline) {
             self.join(record, release);
