@@ -264,6 +264,8 @@ pub const IDEMPOTENCY_TTL_DEFAULT: Duration = Duration::from_secs(10 * 60);
 pub const IDEMPOTENCY_REPLY_BYTES_MAX: usize = 64 << 10;
 /// The replies kept for idempotency keys may take 1/N as much as the data.
 pub const IDEMPOTENCY_MEMORY_DIVISOR: u64 = 16;
+/// Idempotency keys with a sequence may fill a shard's table by a further 1/N.
+pub const IDEMPOTENCY_RESERVE_DIVISOR: u64 = 8;
 /// What the replies kept for idempotency keys may take on a node without a limit on its data.
 pub const IDEMPOTENCY_BYTES_DEFAULT: u64 = 256 << 20;
 

@@ -175,16 +175,15 @@ impl Node {
         let key = self.modifiers.as_ref().and_then(|it| it.idempotency_key.as_ref());
         let Some(key) = key.filter(|_| !Mutant::IdempotencyKeyIgnored.is_enabled()) else { return Ok(None) };
         let (user, ttl) = (self.caller_identity()?, self.tuning().idempotency_ttl);
+        let (shares, share_bytes) = (&self.inner.idempotency_shares, self.idempotency_bytes_per_shard());
+        // Keys with a sequence are used again, so they are few. A flood of other keys must not cost them their records.
+        let reserve_bytes = if 0 < key.sequence { share_bytes / limits::IDEMPOTENCY_RESERVE_DIVISOR } else { 0 };
         let idempotency = Idempotency {
             id: key.id_for(&user),
             sequence: key.sequence,
             fingerprint: fingerprint(),
             ttl: TtlMs(u64::try_from(ttl.as_millis()).expect("the setting is bounded")),
-            table_bytes_max: self.inner.idempotency_shares.table_bytes_max(
-                &user,
-                self.idempotency_bytes_per_shard(),
-                ttl,
-            ),
+            table_bytes_max: shares.table_bytes_max(&user, share_bytes, ttl) + reserve_bytes,
         };
         Ok(Some(idempotency))
     }

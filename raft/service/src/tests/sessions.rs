@@ -481,3 +481,26 @@ fn write_with_an_idempotency_key_counts_once_on_any_shards_at_any_node_and_acros
         assert_eq!(get_value(&hosts[other], d).await, Some("1".into()));
     });
 }
+
+#[test]
+fn idempotency_key_with_a_sequence_finds_room_when_other_keys_have_filled_the_table() {
+    with_hosts(0, |_, fabric| async move {
+        let options = SimHostOptions { memory_bytes_max: Some(1 << 20), ..SimHostOptions::default() };
+        let hosts = join_all((0..3).map(|host| start_fresh_host(&fabric, host, options))).await;
+        let [a, ..] = bootstrap(&hosts).await;
+        let send = async |key: i64, sequence| {
+            let idempotency_key = IdempotencyKey::new(&key.to_be_bytes(), sequence).ok();
+            let node = hosts[0].node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
+            run(&node, &["INCR", a]).await
+        };
+        let mut count = 0;
+        while send(count, 0).await.is_ok() {
+            count += 1;
+        }
+        let full = RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::TableFull));
+        assert_eq!(send(count, 0).await, Err(full));
+        for _ in 0..2 {
+            assert_eq!(send(count, 1).await, Ok(RedisReply::Integer(count + 1)));
+        }
+    });
+}
