@@ -190,11 +190,6 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
         return Err(ErrorCode::NotNdjson.with_hint(detail, EXAMPLE));
     }
     list::require_proxy_route_mode(headers)?;
-    if headers.contains_key(header::IDEMPOTENCY_KEY) {
-        let detail = "an import cannot count once, because a repeat would overwrite newer writes; nothing was imported";
-        let hint = "leave out Idempotency-Key, and repeat an import with if_absent=true";
-        return Err(ErrorCode::BadIdempotencyKey.with_hint(detail, hint));
-    }
     let known = [QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Restore, QueryParam::Timeout];
     let query = QueryParams::parse(uri, &known)?;
     let restore_attempt = query.number(QueryParam::Restore)?;

@@ -32,13 +32,6 @@ fn import_stops_at_items_that_do_not_fit_the_existing_key() {
 }
 
 #[test]
-fn import_refuses_an_idempotency_key() {
-    let request = Request::post("/v1/import").header("content-type", NDJSON).header("idempotency-key", "job");
-    let request = request.body(Body::empty()).unwrap();
-    assert_eq!(parse_import_request(request.uri(), request.headers()).unwrap_err().code, "bad-idempotency-key");
-}
-
-#[test]
 fn a_collection_of_several_requests_replaces_its_key_only_once_it_is_whole() {
     crate::resp::tests::with_node(2, async |node| {
         let (phase, deadline) = (tokio::sync::watch::Sender::default(), || Instant::now() + limits::TIMEOUT_MAX);
