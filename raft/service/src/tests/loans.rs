@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy, put};
 use super::{PATIENCE, SimHost, SimHostOptions, SimNetwork, start_fresh_host, with_hosts};
+use crate::admin::backup::BackupKind;
 use crate::admin::follow::FollowRequest;
 
 const MIB: u64 = 1 << 20;
@@ -70,6 +71,19 @@ fn a_cache_borrows_gives_back_without_refusing_a_write_and_borrows_again() {
         assert_eq!(fill(&hosts[2], "third").await, 0);
         assert!((57..=60).contains(&tenths_of_mib(&hosts[0])), "{}", tenths_of_mib(&hosts[0]));
         assert_replicas_equal(&hosts).await;
+    });
+}
+
+#[test]
+fn a_cache_gives_memory_back_beside_a_stream() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        let kind = BackupKind::Marked { previous: None, is_whole: true };
+        drop(hosts[0].node.admin().begin_backup(kind, Instant::now() + PATIENCE).await.expect("all are up"));
+        RESIDENT_BYTES.set(13 * MIB);
+        sleep(Duration::from_secs(60)).await;
+        assert!(hosts[0].node.inner.replicas.marks.time_since_last().is_some(), "the mark is kept");
+        assert!(tenths_of_mib(&hosts[0]) <= 40, "{}", tenths_of_mib(&hosts[0]));
     });
 }
 

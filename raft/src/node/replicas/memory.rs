@@ -80,10 +80,15 @@ impl LocalReplicas {
         })
     }
 
-    /// Returns the replicas of data shards, each with its budget for growth if the node's memory is half full.
-    fn recompute_memory_budgets(&self) -> Vec<(Shard, Option<ReplicaGrowthBudget>)> {
+    pub(super) fn serving_data_shards(&self) -> Vec<Shard> {
         let mut shards = self.serving();
         shards.retain(|shard| shard.group().shard != ShardId::META);
+        shards
+    }
+
+    /// Returns the replicas of data shards, each with its budget for growth if the node's memory is half full.
+    fn recompute_memory_budgets(&self) -> Vec<(Shard, Option<ReplicaGrowthBudget>)> {
+        let shards = self.serving_data_shards();
         // Each is asked, so that each is refreshed.
         self.capacity.update_lag_flag(|| shards.iter().filter(|shard| !shard.is_leader_or_barely_stale()).count() == 0);
         let holdings = |policy| shards.iter().map(|shard| shard.memory_usage(policy)).collect();

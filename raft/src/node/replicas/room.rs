@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The size of the process is judged only between snapshots. What a snapshot keeps alive goes with it, and evicting
-//! beside one frees nothing. Writes slow down instead.
+//! beside one frees nothing. Writes slow down instead. Shard 0 is left out: it is small, and has a clone for as long as a
+//! stream runs.
 
 use std::time::Duration;
 
@@ -76,7 +77,7 @@ impl LocalReplicas {
         if excess_bytes().is_some() {
             self.defragment(step_bytes).await;
         }
-        let has_clones = || self.serving().iter().any(Shard::has_clones);
+        let has_clones = || self.serving_data_shards().iter().any(Shard::has_clones);
         if is_limited
             && self.capacity.evicts()
             && !self.must_keep_loan(headroom)
@@ -106,7 +107,7 @@ impl LocalReplicas {
 
     async fn defragment(&self, bytes_min: u64) {
         if self.ctx.io.memory.is_some_and(|memory| memory.release_empty_pages.is_some()) {
-            Defragmenter::run(&self.serving(), bytes_min).await;
+            Defragmenter::run(&self.serving_data_shards(), bytes_min).await;
             self.release_empty_pages().await;
         }
     }
