@@ -51,7 +51,9 @@ impl Keyspace {
     /// Returns how many keys of `db` exist, and how many of those have a deadline. As in Redis, some expired keys count
     /// while very many await their removal.
     pub fn count_keys(&self, db: Database) -> (usize, usize) {
-        self.count_existing(db, b"", limits::SCAN_VISITS_MAX)
+        // A cut-over compares this with the source's count, which has an expired key until the source removes it.
+        let visits_max = if self.is_following() { 0 } else { limits::SCAN_VISITS_MAX };
+        self.count_existing(db, b"", visits_max)
     }
 
     /// Returns the same for the keys with a prefix, and looks for expired ones among `visits_max` that are due.

@@ -1,8 +1,10 @@
 //! Removing many keys or members at once.
 
 use steadfast_codec::limits::QUICK_STEPS_MAX;
-use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::types::{Database, LogTime, ReleaseVersion};
 use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::meta::{CordonHolder, MetaCommand, RestoreCordon};
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::ShardStateMachine;
 
 use super::operations::{snapshot_round_trip, state_filled_by};
@@ -57,6 +59,17 @@ fn counts_leave_out_leases_and_expired_keys_since_0_6() {
         let (outputs, _) = apply_batch(&mut state, batch("DBSIZE | DELPREFIX  1 ALL"));
         let deleted = RedisReply::List(vec![RedisReply::Integer(count), RedisReply::Integer(0)]);
         assert_eq!(outputs, Some(vec![RedisReply::Integer(count), deleted]));
+    }
+}
+
+#[test]
+fn a_shard_that_follows_counts_an_expired_key_until_its_source_removes_it() {
+    let mut state = state_filled_by(&[]);
+    run_commands(&mut state, "SET a 1 | SET b 1 PX 5");
+    for (number, holder, counts) in [(1, Some(CordonHolder::Replicator), (2, 1)), (2, None, (1, 0))] {
+        let commands = vec![LogCommand::Meta(MetaCommand::RestoreCordon(RestoreCordon { number, holder }))];
+        state.apply(&TimestampedLogCommands { stamp: LogTime(100), expired_max: 0, eviction: None, commands });
+        assert_eq!(state.keyspace().count_keys(Database::ZERO), counts);
     }
 }
 
