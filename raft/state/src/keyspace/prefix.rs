@@ -11,7 +11,7 @@ use super::removals::RemovedKeyTable;
 use super::usage::KeyTotals;
 use super::{Keyspace, KeyspaceReadView, KeyspaceWriteView};
 use crate::failure::Failure;
-use crate::keyspace::stored::StoredKeyValue;
+use crate::keyspace::stored::{STAGING_PREFIX, StoredKeyValue};
 use crate::keyspace::tree::KeyTree;
 use crate::values::collection::KeyContent;
 
@@ -48,17 +48,22 @@ impl Keyspace {
         (end - start).under(self.release)
     }
 
-    /// Returns how many keys of `db` exist, and how many of those have a deadline. As in Redis, some expired keys count
-    /// while very many await their removal.
+    /// Returns how many keys of `db` listings show, and how many of those have a deadline. As in Redis, some expired keys
+    /// count while very many await their removal.
     pub fn count_keys(&self, db: Database) -> (usize, usize) {
         // A cut-over compares this with the source's count, which has an expired key until the source removes it.
         let visits_max = if self.is_following() { 0 } else { limits::SCAN_VISITS_MAX };
-        self.count_existing(db, b"", visits_max)
+        let (keys, expiring_keys) = self.count_existing(db, b"", visits_max);
+        let (staged, expiring_staged) = self.count_existing(db, STAGING_PREFIX.as_bytes(), visits_max);
+        (keys - staged, expiring_keys.saturating_sub(expiring_staged))
     }
 
-    /// Returns the same for the keys with a prefix, and looks for expired ones among `visits_max` that are due.
+    /// Counts the existing keys with a prefix in the same way, and looks for expired ones among `visits_max` that are due.
     fn count_existing(&self, db: Database, prefix: &[u8], visits_max: usize) -> (usize, usize) {
         let KeyTotals { keys, expiring_keys, miss_leases, .. } = self.prefix_totals(db, prefix);
+        if keys == 0 {
+            return (0, 0);
+        }
         let is_meant = |due: &&StoredKeyValue| due.db() == db && due.key().starts_with(prefix);
         // The indexes have only placeholders for leases and large collections.
         let is_lease =

@@ -20,6 +20,9 @@ use crate::values::set::Set;
 use crate::values::stream::Stream;
 use crate::values::zset::SortedSet;
 
+/// Begins the name of a key under which an import or a restore builds a collection.
+pub(crate) const STAGING_PREFIX: &str = "\0steadfast:staging:";
+
 /// A key with all that is stored under it. Clones share the allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoredKeyValue {

@@ -63,6 +63,16 @@ fn counts_leave_out_leases_and_expired_keys_since_0_6() {
 }
 
 #[test]
+fn a_staging_key_is_not_counted_before_or_after_its_deadline() {
+    let mut state = state_filled_by(&[]);
+    run_commands(&mut state, "SET a 1 | HSET \0steadfast:staging:1 f 1 | PEXPIRE \0steadfast:staging:1 5");
+    for stamp in [2, 100].map(LogTime) {
+        state.apply(&TimestampedLogCommands { stamp, expired_max: 0, eviction: None, commands: Vec::new() });
+        assert_eq!((state.key_count(), state.keyspace().count_keys(Database::ZERO)), (2, (1, 0)));
+    }
+}
+
+#[test]
 fn a_shard_that_follows_counts_an_expired_key_until_its_source_removes_it() {
     let mut state = state_filled_by(&[]);
     run_commands(&mut state, "SET a 1 | SET b 1 PX 5");

@@ -1,19 +1,18 @@
 //! A collection that takes several patches is built under a *staging key* in its own slot, and gets its name only once it
-//! is whole. Listings, backups and change streams leave staging keys out.
+//! is whole. Listings, counts, backups and change streams leave staging keys out.
 
 use std::sync::LazyLock;
 
 use steadfast_codec::types::{Key, LogTime, Slot, TtlMs};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::keyspace::stored::StoredKeyValue;
+use crate::keyspace::stored::{STAGING_PREFIX, StoredKeyValue};
 
 /// How long a staging key outlives its last patch.
 pub const STAGING_TTL: TtlMs = TtlMs(600_000);
-const PREFIX: &str = "\0steadfast:staging:";
 
 pub fn is_staging_key(name: &[u8]) -> bool {
-    name.starts_with(PREFIX.as_bytes())
+    name.starts_with(STAGING_PREFIX.as_bytes())
 }
 
 impl StoredKeyValue {
@@ -26,7 +25,7 @@ impl StoredKeyValue {
 /// Returns where `key` is built under a checkpoint. Two tools that load one key at once thus keep apart.
 pub fn staging_key(key: &Key, checkpoint: u16) -> Key {
     let hash = xxh3_64_with_seed(key.as_bytes(), checkpoint.into());
-    let name = format!("{PREFIX}{hash:016x}{{{}}}", name_in_slot(Slot::for_key(key)));
+    let name = format!("{STAGING_PREFIX}{hash:016x}{{{}}}", name_in_slot(Slot::for_key(key)));
     Key::new(key.db(), name.into()).expect("the name is short")
 }
 
