@@ -196,15 +196,15 @@ fn has_popped_last(client: &str) -> bool {
     client.split(' ').any(|field| POPS.contains(&field))
 }
 
-/// Whether a client may have a job that it has yet to record: its pop has returned, or the write after it is held up.
+/// Whether a client may have a job that it has yet to record: it has popped one, and does not wait for the next.
+/// Which of the commands in between records the job cannot be told.
 fn is_busy_consumer(client: &str, consumers: &mut BTreeSet<String>) -> bool {
     let field = |name: &str| client.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
-    let is_blocked = field("flags=").contains('b');
     if has_popped_last(client) {
         consumers.insert(field("id=").to_owned());
-        return !is_blocked;
+        return !field("flags=").contains('b');
     }
-    is_blocked && consumers.contains(field("id="))
+    consumers.contains(field("id="))
 }
 
 fn is_sentinel(client: &str) -> bool {
@@ -253,14 +253,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_consumer_is_busy_from_its_pop_until_its_next_command_has_run() {
+    fn a_consumer_is_busy_from_its_pop_until_it_waits_for_the_next_job() {
         let mut consumers = BTreeSet::new();
         for (client, is_busy) in [
             ("id=7 flags=b db=0 cmd=hset", false),
             ("id=7 flags=b db=0 cmd=brpop", false),
             ("id=7 flags=N db=0 cmd=brpop", true),
+            ("id=7 flags=N db=0 cmd=hgetall", true),
             ("id=7 flags=b db=0 cmd=hset", true),
-            ("id=7 flags=N db=0 cmd=hset", false),
+            ("id=7 flags=b db=0 cmd=brpop", false),
             ("id=8 flags=b db=0 cmd=hset", false),
         ] {
             assert_eq!(is_busy_consumer(client, &mut consumers), is_busy, "{client}");
