@@ -213,6 +213,21 @@ fn a_stream_that_reports_a_copy_is_as_far_behind_but_not_overdue() {
 }
 
 #[test]
+fn a_backup_after_the_deletion_of_small_keys_is_less_than_half_as_large() {
+    run_test_without_token(1, async |connection, _| {
+        let (mut store, mut delete) = (vec!["MSET".to_owned()], vec!["DEL".to_owned()]);
+        for number in 0..500 {
+            store.extend([format!("setting{number}"), "1".to_owned()]);
+            delete.push(format!("setting{number}"));
+        }
+        post(connection, "/v1/command", store).await;
+        let before = request(connection, "GET /v1/backup", "").await;
+        post(connection, "/v1/command", delete).await;
+        assert!(2 * request(connection, "GET /v1/backup", "").await.len() < before.len());
+    });
+}
+
+#[test]
 fn a_restore_brings_back_the_notification_setting() {
     let (mut backup, flags) = (Bytes::new(), NotifyFlags::parse(b"Ex").unwrap());
     run_test_without_token(1, async |connection, node| {

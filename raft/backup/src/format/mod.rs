@@ -124,7 +124,12 @@ pub fn compress(state: &ShardStateMachine) -> impl Iterator<Item = Bytes> {
 }
 
 /// Passes on what [`compress`] makes of the state with its annex, and lets go of the keys as it passes them.
-pub fn drain_and_compress<E>(state: ShardStateMachine, mut emit: impl FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
+pub fn drain_and_compress<E>(
+    mut state: ShardStateMachine,
+    mut emit: impl FnMut(Bytes) -> Result<(), E>,
+) -> Result<(), E> {
+    // Retention tells a flush by the file's size, and the record of a small key's removal can be larger than the key.
+    state.forget_removed_keys();
     let mut content = Vec::new();
     BackupAnnex::attach_to(state).drain_into_chunks(FORMAT_RELEASE, &mut |chunk| {
         content.extend_from_slice(&chunk);

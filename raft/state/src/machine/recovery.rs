@@ -9,6 +9,7 @@ use crate::entry::membership::{MembershipOperationStep, ReshardPhase};
 use crate::entry::meta::{MetaCommand, Seal, ShardRecord};
 use crate::entry::session::EphemeralKey;
 use crate::keyspace::AppliedKeyChanges;
+use crate::keyspace::removals::RemovedKeyTable;
 
 /// More mutations than a shard can have applied after a copy of it was made: a million a second, for twelve days.
 const LOST_REVISIONS_MAX: u64 = 1 << 40;
@@ -61,6 +62,11 @@ impl ShardStateMachine {
     /// Replaces a checkpoint in a copy of a shard's state.
     pub fn replace_checkpoint(&mut self, number: u16, value: &[u8]) {
         self.keyspace.replace_checkpoint(number, value);
+    }
+
+    /// Drops from a copy of a shard's state what only `WATCH` needs to know of removed keys.
+    pub fn forget_removed_keys(&mut self) {
+        self.keyspace.set_removals(RemovedKeyTable::with_floor(self.revision()));
     }
 
     pub fn skip_lost_revisions(&mut self, now: LogTime) {
