@@ -135,11 +135,12 @@ pub(super) fn request_may_use_db_0(request: &WriteRequest) -> bool {
         || request.calls().any(call_may_use_db_0)
 }
 
-/// A script can select the database, and `MOVE`, `COPY` and `SWAPDB` can name it.
+/// A script can select the database, and `MOVE`, `COPY` and `SWAPDB` can name it. In a transaction, `SWAPDB` and the
+/// other commands about all keys come as `KEYSPACE`.
 pub(super) fn call_may_use_db_0(call: &RedisCall) -> bool {
     call.db == Database::ZERO
         || call.is_lua()
-        || call.name() == "SWAPDB"
+        || matches!(call.name(), "SWAPDB" | "KEYSPACE")
         || call.stored_keys().any(|key| key.db() == Database::ZERO)
 }
 
@@ -161,5 +162,18 @@ pub(crate) async fn run_scheduled_flushes(inner: Arc<NodeInner>) {
             () = node.inner.wait_until_unscheduled(time) => {}
             () = Box::pin(node.keys().flush_at(time)) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use steadfast_state::commands::script::KEYSPACE;
+
+    use super::*;
+
+    #[test]
+    fn a_swap_in_a_transaction_of_another_database_may_use_database_0() {
+        let words = vec!["SWAPDB".into(), "0".into(), "1".into()];
+        assert!(call_may_use_db_0(&RedisCall::of(&KEYSPACE, Database::new(1).unwrap(), words)));
     }
 }
