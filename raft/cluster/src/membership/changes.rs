@@ -23,7 +23,6 @@ use steadfast_io::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::node::context::RoutingTable;
 use steadfast_raft::node::{build_release, format_node_ids};
-use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
@@ -37,6 +36,7 @@ use super::upgrade::check_release;
 use crate::placement::facts::PlacementFacts;
 use crate::placement::plan::{self, PlacementPlan};
 use crate::placement::policy;
+use crate::status::reports::is_borrowing_memory;
 
 /// Who the history names for changes that nodes request by themselves.
 pub const SELF_FORMING_REQUESTER: &str = "cluster_size";
@@ -198,9 +198,7 @@ impl LocalMembershipReconciler {
                 return Err(self.already_done_error(&table, found));
             }
             let (requests, warning) = self.validate_and_resolve_request(&table, asked, deadline).await?;
-            let borrows =
-                map.eviction_policy() != EvictionPolicy::NoEviction && map.release().has(Feature::MemoryLoans);
-            let question = if borrows { CACHE_MEMORY_LIMIT } else { MEMORY_LIMIT };
+            let question = if is_borrowing_memory(map) { CACHE_MEMORY_LIMIT } else { MEMORY_LIMIT };
             let joining_bytes_max = self.ask_joining_node(asked, question, deadline).await?;
             facts.memory_bytes_max.extend(joining_bytes_max.map(|bytes| (plan::JOINING_NODE, bytes)));
             let mut plan = plan::plan_requests(map, &requests, &facts);

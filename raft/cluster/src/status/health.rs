@@ -127,7 +127,7 @@ impl StatusMonitor {
         NodeHealthReport {
             unready: self.why_not_ready(),
             memory_bytes: self.replicas.state_bytes(),
-            memory_bytes_max: self.replicas.capacity.ceiling_bytes(),
+            memory_bytes_max: self.ctx.config.settings.memory_bytes_max,
             is_memory_full: self.is_memory_full(),
             import_evicted_keys: self.evicted_by_imports(),
             ports: self.ports.get().copied().filter(|_| self.wants_redis_clients()),
@@ -145,11 +145,12 @@ impl StatusMonitor {
             || matches!(self.fitness.fitness(), Fitness::Unfit(_)) && !Mutant::UnfitNodeKeepsClients.is_enabled()
     }
 
-    /// Returns the health of the members that have reported lately.
+    /// Returns the health of the members that have reported lately. Their memory limits include what a cache may borrow.
     pub fn health_of_nodes(&self) -> BTreeMap<NodeId, NodeHealthReport> {
         let table = self.ctx.routing_table();
-        let mut nodes = self.peer_reports.recent_health();
-        nodes.insert(self.ctx.node_id(), self.own_health());
+        let mut nodes = self.peer_reports.recent_health(table.cluster_map());
+        let memory_bytes_max = self.own_ceiling_bytes(table.cluster_map());
+        nodes.insert(self.ctx.node_id(), NodeHealthReport { memory_bytes_max, ..self.own_health() });
         nodes.retain(|node, _| table.cluster_map().nodes().contains_key(node));
         nodes
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
-use steadfast_codec::{CollectMap, limits};
+use steadfast_codec::{CollectMap, Feature, limits};
 use steadfast_io::transport::exchange::{
     ClientPorts, NodeHazards, NodeHealthReport, NodeLoad, NodeWork, PeerStatusMessage, ReplicaReport,
 };
@@ -14,6 +14,7 @@ use steadfast_io::transport::refusal::ConnectionRefusal;
 use steadfast_raft::node::api::{NodeReachability, NodeReport, RedisNode, ShardReport};
 use steadfast_raft::node::{BUILD_VERSION, HELD_UPGRADE_SUFFIX, elapsed_ms, is_age_within};
 use steadfast_raft::replica::Shard;
+use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::entry::node_groups::NodeGroups;
 use steadfast_state::machine::meta::ClusterMap;
@@ -45,6 +46,26 @@ struct ReceivedPeerReport {
     ports: Option<ClientPorts>,
     /// The peer's `memory_max`, from its last report that had its health.
     memory_bytes_max: Option<u64>,
+    /// What a cache on the peer may borrow beyond that.
+    lendable_bytes: u64,
+}
+
+/// Whether the nodes of a cluster may hold more than their `memory_max`.
+pub(crate) fn is_borrowing_memory(map: &ClusterMap) -> bool {
+    map.eviction_policy() != EvictionPolicy::NoEviction && map.release().has(Feature::MemoryLoans)
+}
+
+/// Returns the most data that a node may hold. Nodes learn of a new policy or release at different moments, so their
+/// limits can be compared only if one `map` decides for all.
+fn ceiling_bytes(map: &ClusterMap, memory_bytes_max: Option<u64>, lendable_bytes: u64) -> Option<u64> {
+    let loan_bytes = if is_borrowing_memory(map) { lendable_bytes } else { 0 };
+    memory_bytes_max.map(|bytes| bytes.saturating_add(loan_bytes))
+}
+
+impl ReceivedPeerReport {
+    fn ceiling_bytes(&self, map: &ClusterMap) -> Option<u64> {
+        ceiling_bytes(map, self.memory_bytes_max, self.lendable_bytes)
+    }
 }
 
 impl PeerReports {
@@ -56,6 +77,7 @@ impl PeerReports {
         let mut latest = self.latest.lock();
         let known_bytes_max = latest.get(&node).and_then(|it| it.memory_bytes_max);
         let memory_bytes_max = health.as_ref().map_or(known_bytes_max, |it| it.memory_bytes_max);
+        let lendable_bytes = exchange.lendable_bytes.or_else(|| Some(latest.get(&node)?.lendable_bytes)).unwrap_or(0);
         let ports = health.as_ref().and_then(|it| it.ports).or_else(|| latest.get(&node)?.ports);
         let sentinel_offset = exchange.sentinel_offset.or_else(|| latest.get(&node)?.sentinel_offset);
         let redis_address = health.as_ref().and_then(|it| it.redis_address.clone());
@@ -72,6 +94,7 @@ impl PeerReports {
             sentinel_offset,
             ports,
             memory_bytes_max,
+            lendable_bytes,
         };
         latest.insert(node, report);
         // Nodes that have left the cluster are silent: they go first.
@@ -81,11 +104,14 @@ impl PeerReports {
         }
     }
 
-    /// Returns the health of the peers that have reported it lately.
-    pub(super) fn recent_health(&self) -> BTreeMap<NodeId, NodeHealthReport> {
+    /// Returns the health of the peers that have reported it lately, with the memory limits that `map` gives them.
+    pub(super) fn recent_health(&self, map: &ClusterMap) -> BTreeMap<NodeId, NodeHealthReport> {
         let latest = self.latest.lock();
         let fresh = latest.iter().filter(|(_, it)| it.received_at.elapsed() < limits::PEER_SILENCE_MAX);
-        fresh.filter_map(|(node, report)| Some((*node, report.health.clone()?))).collect_map()
+        let health = |report: &ReceivedPeerReport| {
+            Some(NodeHealthReport { memory_bytes_max: report.ceiling_bytes(map), ..report.health.clone()? })
+        };
+        fresh.filter_map(|(node, report)| Some((*node, health(report)?))).collect_map()
     }
 
     /// Returns the hazards, such as no disk space for snapshots, that a peer last reported: none, if its release is
@@ -123,9 +149,15 @@ impl StatusMonitor {
             load: Some(self.replicas.threads.report()),
             arrivals: Some(self.leaders.own_arrivals()),
             work: Some(NodeWork { reports: self.ctx.work.own_reports() }),
+            lendable_bytes: Some(self.ctx.config.settings.lendable_bytes),
             sentinel_offset: self.sentinel_offset.get().copied(),
             ..self.ctx.directory.build_status_exchange()
         }
+    }
+
+    pub(super) fn own_ceiling_bytes(&self, map: &ClusterMap) -> Option<u64> {
+        let settings = &self.ctx.config.settings;
+        ceiling_bytes(map, settings.memory_bytes_max, settings.lendable_bytes)
     }
 
     /// Takes in a peer's status report, or says why the peer must stop.
@@ -307,8 +339,8 @@ impl StatusMonitor {
         let (table, own) = (self.ctx.routing_table(), self.ctx.node_id());
         let latest = self.peer_reports.latest.lock();
         // Of whatever age: a node that seemed to have no limit for a moment would get replicas, and lose them again.
-        let limits = latest.iter().map(|(node, report)| (*node, report.memory_bytes_max));
-        let limits = limits.chain([(own, self.replicas.capacity.ceiling_bytes())]);
+        let limits = latest.iter().map(|(node, report)| (*node, report.ceiling_bytes(table.cluster_map())));
+        let limits = limits.chain([(own, self.own_ceiling_bytes(table.cluster_map()))]);
         let limits = limits.filter(|(node, _)| table.cluster_map().nodes().contains_key(node));
         let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect_map();
         let unreported = reachable.iter().copied().filter(|node| *node != own && !latest.contains_key(node)).collect();

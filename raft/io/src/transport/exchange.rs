@@ -3,7 +3,8 @@
 //!
 //! Version 4 is version 3 followed by [`NodeHealthReport`]. It is sent only to peers that run release 0.3 or later.
 //! Version 5 adds [`NodeHazards`], [`NodeLoad`] and [`NodeArrivals`], for peers that run 0.4 or later.
-//! Version 6 adds [`NodeWork`] and the place of the Sentinel port, for peers that run 0.6 or later.
+//! Version 6 adds [`NodeWork`], what a cache may borrow, and the place of the Sentinel port, for peers that run 0.6 or
+//! later.
 //!
 //! # Addresses
 //!
@@ -72,8 +73,10 @@ pub struct PeerStatusMessage {
     pub arrivals: Option<NodeArrivals>,
     /// The sender's long work, only in an exchange with `arrivals`. `None`: one of the two nodes runs a release before 0.6.
     pub work: Option<NodeWork>,
+    /// What a cache on the sender may borrow beyond its `memory_max`. Only in an exchange with `work`.
+    pub lendable_bytes: Option<u64>,
     /// What must be added to the sender's Redis port, wrapping, to get its Sentinel port; 0 if it has none. Only in an
-    /// exchange with `work`.
+    /// exchange with `lendable_bytes`.
     pub sentinel_offset: Option<u16>,
 }
 
@@ -137,7 +140,7 @@ pub struct NodeHealthReport {
     pub unready: Option<String>,
     /// Accounted bytes of all the node's replicas.
     pub memory_bytes: u64,
-    /// The limit on `memory_bytes`, if any.
+    /// The limit on `memory_bytes`, if any. On the wire it is without what a cache may borrow.
     pub memory_bytes_max: Option<u64>,
     /// Whether the node refuses writes that add data.
     pub is_memory_full: bool,
@@ -241,6 +244,7 @@ layout!(struct PeerStatusMessage {
     load: OptionalTrailingField,
     arrivals: OptionalTrailingField,
     work: OptionalTrailingField,
+    lendable_bytes: OptionalTrailingField,
     sentinel_offset: OptionalTrailingField,
 });
 layout!(struct NodeWork { reports: LengthPrefixedListCodec::U32(limits::WORK_REPORTS_MAX, "number of reports on work") });

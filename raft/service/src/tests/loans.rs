@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use futures_util::future::join;
 use steadfast_codec::types::NodeId;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_sys::memory::ProcessMemory;
@@ -138,5 +139,27 @@ fn a_backup_names_the_limits_that_an_empty_cluster_of_such_nodes_has() {
         let limits = |it: Vec<(_, u64)>| it.into_iter().map(|(_, bytes)| bytes).collect::<Vec<_>>();
         assert_eq!(limits(hosts[0].node.admin().memory_limits_of_nodes()), [OWN_BYTES + LENDABLE_BYTES; 3]);
         assert_eq!(limits(hosts[0].node.admin().configured_memory_limits().await), [OWN_BYTES; 3]);
+    });
+}
+
+#[test]
+fn equal_nodes_never_seem_to_differ_while_they_begin_to_borrow() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::NoEviction).await;
+        let limits_at = |host: &SimHost| -> Vec<u64> {
+            host.node.admin().memory_limits_of_nodes().into_iter().map(|(_, bytes)| bytes).collect()
+        };
+        let compare = async {
+            for _ in 0..400 {
+                for host in &hosts {
+                    let limits = limits_at(host);
+                    assert_eq!(limits, [limits[0]; 3]);
+                }
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let evict = hosts[0].node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE);
+        assert_eq!(join(evict, compare).await.0, Ok(true));
+        assert_eq!(limits_at(&hosts[0]), [OWN_BYTES + LENDABLE_BYTES; 3]);
     });
 }

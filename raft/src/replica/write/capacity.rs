@@ -70,7 +70,7 @@ impl NodeMemoryCapacity {
     }
 
     /// Returns the most that [`Self::bytes_max`] can be under the present policy. It does not change with the load.
-    pub fn ceiling_bytes(&self) -> Option<u64> {
+    fn ceiling_bytes(&self) -> Option<u64> {
         self.0.bytes_max.map(|max| if self.evicts() { self.0.loan.ceiling_bytes() } else { max })
     }
 
