@@ -9,7 +9,7 @@ use steadfast_backup::checkpoint::is_whole_copy;
 use steadfast_backup::format::{BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, FileMark};
 use steadfast_codec::Feature;
 use steadfast_codec::types::{LogTime, ShardId};
-use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_raft::node::api::{InflightLimitKind, RequestError, RequestRefusal};
 use steadfast_raft::replica::workspaces::HoldGrant;
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_raft::routing::cross_shard::cut::BackupCutRequest;
@@ -51,9 +51,14 @@ pub enum BackupKind {
 pub enum BackupError {
     #[error("the cluster has only a part of what a restore or a replicator is copying into it, which is no backup")]
     PartialCopy,
+    #[error("the shards did not all pause their writes in time for a backup, because commits are slow or large")]
+    ShardsBusy,
     #[error(transparent)]
     Request(#[from] RequestError),
 }
+
+const SHARDS_BUSY: RequestError =
+    RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Commits });
 
 impl<'a> AdminHandle<'a> {
     /// Fixes the instant of a backup. The caller must be an administrator.
@@ -74,7 +79,10 @@ impl<'a> AdminHandle<'a> {
             let memory_limits = self.configured_memory_limits().await;
             loop {
                 self.wait_for_whole_copy(deadline).await?;
-                let cut = self.inner.router.cut_all_shards(request, deadline).await?;
+                let cut = match self.inner.router.cut_all_shards(request, deadline).await {
+                    Err(error) if error == SHARDS_BUSY => return Err(BackupError::ShardsBusy),
+                    cut => cut?,
+                };
                 let mark = (kind != BackupKind::Plain).then(|| FileMark { id: cut[0].1.token, base });
                 // Until an upgrade ends, the former release can restore the file.
                 let release = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().release();

@@ -11,7 +11,7 @@ use steadfast_state::machine::content::SnapshotStateLoader;
 use super::cross_shard::{bootstrap, isolate, leader_of};
 use super::sessions::{deadline, run};
 use super::*;
-use crate::admin::backup::BackupKind;
+use crate::admin::backup::{BackupError, BackupKind};
 
 /// Returns the numbers that the keys hold in a backup. `None`: it has failed.
 async fn back_up(host: &SimHost, keys: &[&str]) -> Option<Vec<u64>> {
@@ -80,6 +80,44 @@ fn backups_show_one_instant_with_all_acknowledged_writes_through_failovers() {
             assert!(30 <= checked && 40 < acknowledged.get(), "{checked} {acknowledged:?}");
         };
         Box::pin(join(join(together, in_turn), backups)).await;
+    });
+}
+
+#[test]
+fn a_backup_begins_beside_steady_writes_on_slow_disks() {
+    with_hosts(3, |hosts, _fabric| async move {
+        let (keys, is_done, node) = (bootstrap(&hosts).await, Cell::new(false), &hosts[0].node);
+        sleep(PATIENCE).await;
+        hosts.iter().for_each(|host| host.machine.disk.set_sync_latency(Duration::from_millis(400)));
+        // The writers of a key are out of step, so that its shard always has entries in flight.
+        let write = async |(key, pause_ms): (&str, u64)| {
+            while !is_done.get() {
+                drop(run(node, &["INCR", key]).await);
+                sleep(Duration::from_millis(pause_ms)).await;
+            }
+        };
+        let writers = keys.into_iter().flat_map(|key| [(key, 1), (key, 150), (key, 450)]);
+        let backups = async {
+            for host in &hosts {
+                sleep(Duration::from_secs(2)).await;
+                assert_eq!(host.node.admin().begin_backup(BackupKind::Plain, deadline()).await.err(), None);
+            }
+            is_done.set(true);
+        };
+        Box::pin(join(join_all(writers.map(write)), backups)).await;
+    });
+}
+
+#[test]
+fn a_backup_whose_shards_cannot_pause_blames_no_leader() {
+    with_hosts(3, |hosts, _fabric| async move {
+        let keys = bootstrap(&hosts).await;
+        sleep(PATIENCE).await;
+        let node = &hosts[leader_of(&hosts, ShardId::META)].node;
+        hosts.iter().for_each(|host| host.machine.disk.set_sync_latency(Duration::from_secs(60)));
+        assert!(timeout(Duration::from_millis(100), Box::pin(run(node, &["INCR", keys[0]]))).await.is_err());
+        let backup = node.admin().begin_backup(BackupKind::Plain, Instant::now() + Duration::from_secs(3)).await;
+        assert_eq!(backup.err(), Some(BackupError::ShardsBusy));
     });
 }
 

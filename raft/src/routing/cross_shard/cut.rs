@@ -11,17 +11,23 @@ use steadfast_state::entry::meta::Mark;
 use tokio::time::Instant;
 
 use super::participant::{ParticipantReply, ParticipantStep};
-use crate::node::api::{ForwardingMode, RequestError};
+use crate::node::api::{ForwardingMode, InflightLimitKind, RequestError};
 use crate::replica::Shard;
 use crate::replica::workspaces::{HoldGrant, HoldOptions};
 use crate::routing::RequestRouter;
 use crate::routing::forward::request_tag;
 use crate::routing::request::{AttemptResult, ServeAttemptError, ShardCall, ShardDestination, ShardRequest};
+use crate::routing::write::overloaded_error;
 
 /// How long a shard that is slow to pause for a backup may pause the writes of the others. There is one time for each
 /// attempt.
 const HOLD_TIMES: [Duration; 4] =
     [Duration::from_millis(40), Duration::from_millis(80), Duration::from_millis(160), Duration::from_millis(320)];
+/// Each of those times grows by so many measured commits: a shard pauses only once its entries in flight are applied, and
+/// stays paused for a round trip.
+const COMMITS_PER_HOLD: u32 = 3;
+/// The longest pause, which is below the clients' usual timeouts.
+const HOLD_TIME_MAX: Duration = Duration::from_secs(2);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of all shards at one instant, in the order of a backup. A grant names the leader that keeps a shard's state.
@@ -61,6 +67,7 @@ impl Decode for BackupCutRequest {
 
 impl RequestRouter {
     /// Has every shard's leader keep its state of one and the same instant. All nodes must run release 0.3 or later.
+    /// If the shards have leaders but do not pause together in time, the refusal is [`InflightLimitKind::Commits`].
     pub fn cut_all_shards(
         &self,
         request: BackupCutRequest,
@@ -121,7 +128,7 @@ impl ShardRequest for BackupCutRequest {
         let table = router.ctx.routing_table();
         let shards = table.cluster_map().shards_in_backup_order();
         let release = table.cluster_map().release();
-        for hold_time in HOLD_TIMES {
+        for least_time in HOLD_TIMES {
             let Some(position) = meta.leader_position().filter(|_| router.replicas.is_confirmed_leader(meta)) else {
                 break;
             };
@@ -131,9 +138,14 @@ impl ShardRequest for BackupCutRequest {
                 Err(_) if router.ctx.has_resharded_since(table.slot_map_epoch()) => break,
                 probed => probed.map_err(ServeAttemptError::Failed)?,
             };
+            let hold_time = HOLD_TIME_MAX.min(least_time + COMMITS_PER_HOLD * meta.commit_time());
             let options = HoldOptions { coordinator: position.term, release, hold_time, may_look_ahead: false };
             if let Some(cut) = Box::pin(router.try_cut(meta, options, *self)).await {
                 return Ok(cut);
+            }
+            // This stops short of the deadline, so that the client learns the true cause.
+            if deadline <= Instant::now() + 2 * hold_time {
+                return Err(overloaded_error(InflightLimitKind::Commits));
             }
         }
         Err(ServeAttemptError::Retry(None))

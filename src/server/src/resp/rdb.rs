@@ -40,6 +40,10 @@ pub(super) async fn send_rdb_file(
             wire.replies.put(&Failure::parse(&format!("LOADING {error}")).into(), protocol);
             Ok(())
         }
+        Err(error @ BackupError::ShardsBusy) => {
+            wire.replies.put(&Failure::parse(&format!("TRYAGAIN {error}")).into(), protocol);
+            Ok(())
+        }
         Err(BackupError::Request(error)) => {
             wire.replies.put(&request_error_reply(&error).into(), protocol);
             Ok(())

@@ -36,6 +36,7 @@ use crate::http::response::{HttpHandlerResult, json_response};
 const EXAMPLE: &str = "use `steadfast backup` and `steadfast restore`";
 const PARTIAL_COPY_HINT: &str =
     "let the copy finish, and try again; if its restore, stream or follow has stopped, start that again first";
+const SHARDS_BUSY_HINT: &str = "try again with a longer timeout; `steadfast doctor` shows slow disks and links";
 /// Longest body that carries a backup's settings: users and libraries in base64, with room for namespaces.
 const SETTINGS_BYTES_MAX: usize = 2 * (limits::USERS_BYTES_MAX + limits::LIBRARIES_BYTES_MAX);
 /// Revisions must stay exact in JavaScript and Lua.
@@ -123,6 +124,7 @@ async fn respond_with_backup(app: &HttpSharedState, kind: BackupKind, deadline: 
             request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster())
         }
         BackupError::PartialCopy => ErrorCode::Restoring.with_hint(error.to_string(), PARTIAL_COPY_HINT),
+        BackupError::ShardsBusy => ErrorCode::Overloaded.with_hint(error.to_string(), SHARDS_BUSY_HINT),
     })?;
     let chunks = stream::try_unfold(backup, async |mut backup: BackupStream| {
         let chunk = backup.next_chunk().await.inspect_err(|error| tracing::warn!(%error, "a backup was interrupted"));
