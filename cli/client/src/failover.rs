@@ -10,8 +10,8 @@
 //!
 //! So a write goes to one node, and never to one that just timed out: only a write in flight when its
 //! node failed must be [repeated](super::idempotency). A node that responded recently is not probed
-//! again, and one that timed out is tried last for a while. A slow node that answers other calls is
-//! merely busy, and hedging would add load.
+//! again, and one that timed out or is not ready is tried last for a while. A slow node that answers
+//! other calls is merely busy, and hedging would add load.
 
 use std::pin::pin;
 
@@ -161,6 +161,16 @@ impl Client {
                 answered => answered,
             }
         })
+    }
+
+    /// Tries a node last if its answer shows that it does not keep up. As any other answer, it would spare the node the
+    /// probe before the next write.
+    pub(super) fn avoid_node_if_behind(&self, error: &ClientError) {
+        if let ClientError::Problem { endpoint, problem, .. } = error
+            && [code::NOT_READY, code::TOO_STALE].contains(&problem.code.as_str())
+        {
+            self.health.mark_unresponsive(endpoint);
+        }
     }
 
     /// Returns the nodes in the order in which to ask them: `best`, the client's configured endpoints, and those that

@@ -272,7 +272,7 @@ impl Client {
             let next = response.redirect_endpoint()?;
             response = self.send_once(&next, call, deadline).await?;
         }
-        response.error_for_status(call.mutates)
+        response.error_for_status(call.mutates).inspect_err(|error| self.avoid_node_if_behind(error))
     }
 
     /// Sends `call` to this endpoint alone.

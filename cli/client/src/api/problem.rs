@@ -66,6 +66,8 @@ pub mod code {
     pub const NO_CLUSTER: &str = "no-cluster";
     /// The node says of itself that it should not be sent requests.
     pub const NOT_READY: &str = "not-ready";
+    /// The node's state is older than the request allows.
+    pub const TOO_STALE: &str = "too-stale";
     /// A node of the cluster runs an earlier release.
     pub const OLD_RELEASE: &str = "old-release";
     /// The node has no such route: it may run an earlier release.

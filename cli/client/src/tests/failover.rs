@@ -96,8 +96,11 @@ async fn client_sends_writes_to_a_ready_node_first() {
     };
     let ready = spawn_mock_node(STORED).await;
     let puts = async {
-        put_test_key(&test_client(&[&endpoint, &ready.endpoint])).await.expect("the ready one takes it");
-        assert_eq!(ready.requests.load(Ordering::Relaxed), 1);
+        let client = test_client(&[&endpoint, &ready.endpoint]);
+        for count in 1..=2 {
+            put_test_key(&client).await.expect("the ready one takes it");
+            assert_eq!(ready.requests.load(Ordering::Relaxed), count);
+        }
         let nobody = closed_endpoint().await;
         put_test_key(&test_client(&[&nobody, &endpoint])).await.expect("better than none");
     };
@@ -105,6 +108,15 @@ async fn client_sends_writes_to_a_ready_node_first() {
         () = puts => {}
         never = cut_off => never,
     }
+}
+
+#[tokio::test]
+async fn client_leaves_a_node_that_is_too_stale() {
+    let stale = spawn_mock_node(problem_response("503 Service Unavailable", "too-stale", "not_applied")).await;
+    let current = spawn_mock_node(STORED).await;
+    let client = test_client(&[&stale.endpoint, &current.endpoint]);
+    client.get(b"k", Consistency::Linearizable).await.expect_err("the first node refuses");
+    assert_eq!(client.endpoints_by_preference(None)[0], current.endpoint);
 }
 
 #[tokio::test(start_paused = true)]
