@@ -1,8 +1,8 @@
 //! The audit log: one JSON line per administrative change and per denied request.
 //!
 //! Lines contain no values, secrets or keys (keys are often secrets themselves). A dedicated thread
-//! writes them and falls back to standard error, so a full disk neither blocks requests nor hides a
-//! change.
+//! writes them and falls back to standard error, so a full or stalled disk neither blocks requests nor
+//! hides a change.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -10,7 +10,8 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -20,6 +21,8 @@ use steadfast_sys::clock::{Clock, SystemClock};
 
 /// Maximum lines that wait to be written.
 const QUEUED_LINES_MAX: usize = 4_096;
+/// How long a line may wait for the file before it also goes to standard error.
+const WRITE_WAIT: Duration = Duration::from_millis(500);
 /// Maximum denials logged per second, so that unauthenticated clients cannot fill the disk. The
 /// next line counts the rest.
 const REFUSALS_PER_SECOND_MAX: u32 = 20;
@@ -91,11 +94,17 @@ impl AuditLog {
     pub(crate) fn to_file(path: PathBuf) -> io::Result<Self> {
         open_for_append(&path)?;
         let (queue, lines) = sync_channel::<String>(QUEUED_LINES_MAX);
+        let (to_file, for_file) = sync_channel::<String>(QUEUED_LINES_MAX);
+        let (wrote, written) = sync_channel::<()>(QUEUED_LINES_MAX);
+        let relay = move || relay_lines(&lines, &to_file, &written, WRITE_WAIT, log_late_line);
+        std::thread::Builder::new().name("audit-relay".to_owned()).spawn(relay)?;
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || {
-            for line in lines {
+            for line in for_file {
                 if let Err(error) = open_for_append(&path).and_then(|mut it| it.write_all(line.as_bytes())) {
                     tracing::warn!(%error, "the audit log cannot be written: {}", line.trim_end());
                 }
+                // The relay ends only after the last line.
+                wrote.send(()).unwrap_or_default();
             }
         })?;
         Ok(Self { file: Some(queue), refusals: Mutex::default() })
@@ -151,7 +160,7 @@ impl AuditLog {
         let line = serde_json::to_string(&line).expect("texts and numbers become JSON");
         let Some(file) = &self.file else { return tracing::info!(target: "audit", "{line}") };
         if let Err(TrySendError::Full(line) | TrySendError::Disconnected(line)) = file.try_send(line + "\n") {
-            tracing::warn!("the audit log is behind: {}", line.trim_end());
+            log_late_line(&line);
         }
     }
 }
@@ -183,6 +192,30 @@ impl Drop for AuditOnDropGuard<'_> {
     }
 }
 
+/// Passes each line on to the file's thread, which confirms it by `written`. A line that is not confirmed within `wait`,
+/// or is behind such a one, is also given to `on_late`: a node with a stalled disk may end before it can write again.
+fn relay_lines(
+    lines: &Receiver<String>,
+    to_file: &SyncSender<String>,
+    written: &Receiver<()>,
+    wait: Duration,
+    mut on_late: impl FnMut(&str),
+) {
+    let mut unconfirmed = 0;
+    for line in lines {
+        unconfirmed -= written.try_iter().count();
+        let is_queued = to_file.try_send(line.clone()).is_ok();
+        if unconfirmed != 0 || written.recv_timeout(wait).is_err() {
+            unconfirmed += usize::from(is_queued);
+            on_late(&line);
+        }
+    }
+}
+
+fn log_late_line(line: &str) {
+    tracing::warn!("the audit log is behind: {}", line.trim_end());
+}
+
 fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
@@ -205,5 +238,20 @@ mod tests {
         assert_eq!((1_000..2_000).filter_map(&mut count).count(), 20);
         assert_eq!([count(2_000), count(2_001)], [Some(980), Some(0)]);
         assert_eq!(refusals.recent.len(), RECENT_MAX);
+    }
+
+    #[test]
+    fn lines_that_a_stalled_file_does_not_take_are_also_logged() {
+        let (queue, lines) = sync_channel(2);
+        let (to_file, for_file) = sync_channel(2);
+        let (_wrote, written) = sync_channel(2);
+        for line in ["one", "two"] {
+            queue.send(line.to_owned()).unwrap();
+        }
+        drop(queue);
+        let mut late = Vec::new();
+        relay_lines(&lines, &to_file, &written, Duration::ZERO, |line| late.push(line.to_owned()));
+        assert_eq!(late, ["one", "two"]);
+        assert_eq!(for_file.try_iter().collect::<Vec<_>>(), late, "the file gets them once its disk answers");
     }
 }
