@@ -8,7 +8,7 @@ use super::args::{parse_node_id, parse_wait_duration};
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
 use crate::api::health::{ClusterReport, ClusterWaitGoal, NodeSummary, survey_until_settled};
-use crate::client::Client;
+use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\
@@ -23,6 +23,9 @@ Exits with 0 for yes, and with 9 for no. Several nodes are judged in turn, each 
 it had come back. The answer reserves nothing, so let only one script stop nodes at a time.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// For how long a cluster must not serve to count as broken, as far as `--wait` lasts. An election, a quick restart or a
+/// new pod's network may take some seconds, and the yes would come just when the cluster can spare no node.
+const BROKEN_TIME_MIN: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct MayStopArgs {
@@ -41,28 +44,42 @@ pub struct MayStopArgs {
 
 impl MayStopArgs {
     pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
-        let deadline = Instant::now() + self.wait.unwrap_or_default();
+        self.answer(|| survey_until_settled(move || survey_cluster(client))).await
+    }
+
+    async fn answer<F>(&self, mut survey: impl FnMut() -> F) -> Result<CliCommandResult, CliError>
+    where
+        F: Future<Output = Result<ClusterReport, ClientError>>,
+    {
+        let (wait, began) = (self.wait.unwrap_or_default(), Instant::now());
+        let mut served_at = began;
         loop {
-            let report = match survey_until_settled(|| survey_cluster(client)).await {
-                Ok(report) => report,
-                Err(error) if self.unless_broken => return Ok(yes(format!("the cluster cannot be asked: {error}"))),
+            let (why, is_broken) = match survey().await {
+                Ok(report) if report.meets_goal(ClusterWaitGoal::Leader) && report.nodes.iter().any(|it| it.well) => {
+                    match self.judge(&report) {
+                        Err(CliError::MayNotStop { why }) => (why, false),
+                        answer => return answer,
+                    }
+                }
+                Ok(report) => (format!("the cluster does not serve: {}", report.headline()), true),
+                Err(error) if self.unless_broken => (format!("the cluster cannot be asked: {error}"), true),
                 Err(error) => return Err(error.into()),
             };
-            match self.judge(&report) {
-                Err(CliError::MayNotStop { .. }) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                answer => return answer,
+            let now = Instant::now();
+            if !is_broken {
+                served_at = now;
+            } else if self.unless_broken && served_at + wait.min(BROKEN_TIME_MIN) <= now {
+                return Ok(yes(why));
             }
+            if began + wait <= now {
+                return Err(CliError::MayNotStop { why });
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 
+    /// Judges a cluster that serves.
     fn judge(&self, report: &ClusterReport) -> Result<CliCommandResult, CliError> {
-        let serves = report.meets_goal(ClusterWaitGoal::Leader) && report.nodes.iter().any(|it| it.well);
-        if !serves && self.unless_broken {
-            return Ok(yes(format!("the cluster does not serve: {}", report.headline())));
-        }
-        if !serves {
-            return Err(CliError::MayNotStop { why: format!("the cluster does not serve: {}", report.headline()) });
-        }
         let mut back = Vec::new();
         for node in self.members(report)? {
             if let Some(why) = report.why_may_not_stop(node, &back) {
@@ -95,4 +112,22 @@ impl MayStopArgs {
 
 fn yes(why: String) -> CliCommandResult {
     CliCommandResult::MayStop { why }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cluster_counts_as_broken_only_once_that_has_lasted() {
+        let short = Duration::from_secs(5);
+        for (wait, waited) in [(None, Duration::ZERO), (Some(short), short), (Some(9 * short), BROKEN_TIME_MIN)] {
+            let (args, began) =
+                (MayStopArgs { nodes: vec!["1".to_owned()], wait, unless_broken: true }, Instant::now());
+            assert!(args.answer(|| ready(Ok(ClusterReport::default()))).await.is_ok());
+            assert!((waited..waited + POLL_INTERVAL).contains(&began.elapsed()), "{wait:?}");
+        }
+    }
 }
