@@ -60,6 +60,12 @@ impl ShardStateMachine {
 }
 
 fn changes_data(command: &KeyCommand) -> bool {
-    let is_harmless = |call: &RedisCall| call.is_probe() || call.as_script().is_some_and(|script| script.is_read_only);
-    command.is_write() && !command.as_call().is_some_and(is_harmless)
+    command.as_call().map_or_else(|| command.is_write(), RedisCall::changes_data)
+}
+
+impl RedisCall {
+    /// Whether a cordon refuses the call. Probes and read-only scripts pass, although they go through the log.
+    pub fn changes_data(&self) -> bool {
+        self.is_write() && !self.is_probe() && self.as_script().is_none_or(|script| !script.is_read_only)
+    }
 }

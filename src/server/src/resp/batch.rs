@@ -141,6 +141,10 @@ impl PipelinedCall {
         std::iter::once(&self.call).chain(&self.overflow)
     }
 
+    pub(super) fn changes_data(&self) -> bool {
+        self.calls().any(RedisCall::changes_data)
+    }
+
     fn has_too_many_keys(&self) -> bool {
         !self.overflow.is_empty() && !self.is_transaction
     }

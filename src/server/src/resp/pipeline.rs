@@ -20,7 +20,7 @@ use smallvec::{SmallVec, smallvec};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_config::PipelineOrder;
-use steadfast_raft::node::api::{ReadConsistency, RequestError};
+use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_service::commands::placement::CallPlacement;
 use steadfast_service::keys::large_replies::MgetItem;
 use steadfast_service::keys::rounds::ClientCalls;
@@ -491,13 +491,19 @@ impl CommandPipeline {
         // Without such a cause, running again would fail again.
         let is_explained =
             !is_gathered || !unavailable.is_empty() && (loses_coordinator || batch.commands.iter().any(is_hit));
-        let (failed, spared): (Vec<_>, Vec<_>) =
-            batch.commands.into_iter().partition(|command| !is_gathered || !is_explained || is_hit(command));
+        // A cordon refuses a whole batch for its writes, but serves reads.
+        let is_cordoned = matches!(error, RequestError::NotApplied(RequestRefusal::Restore(_)))
+            && batch.commands.iter().any(PipelinedCall::changes_data);
+        let would_fail = |command: &PipelinedCall| !is_cordoned || command.changes_data();
+        let has_failed =
+            |command: &PipelinedCall| would_fail(command) && (!is_gathered || !is_explained || is_hit(command));
+        let (failed, spared): (Vec<_>, Vec<_>) = batch.commands.into_iter().partition(has_failed);
         for command in failed {
             self.set_result(command.position, command.error_reply(error));
         }
         self.requeue(spared);
-        let is_behind = |command: &mut PipelinedCall| is_outage && (!is_explained || is_hit(command));
+        let is_behind =
+            |command: &mut PipelinedCall| is_outage && would_fail(command) && (!is_explained || is_hit(command));
         for PipelinedCall { position, .. } in self.waiting.extract_if(.., is_behind).collect::<Vec<_>>() {
             // Whatever the outcome of the earlier commands, these changed nothing.
             self.set_result(position, read_error_reply(error).into());

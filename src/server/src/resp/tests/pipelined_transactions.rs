@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use steadfast_config::PipelineOrder;
+use steadfast_service::admin::follow::FollowRequest;
 use steadfast_state::entry::namespace::NamespaceConfig;
 use tokio::time::{sleep, timeout};
 
@@ -54,6 +55,19 @@ fn a_transaction_over_its_quota_fails_whole_and_alone() {
             assert!(expected.starts_with("*2 :1 :50000 -") && expected.ends_with(" *2 :2 :1"), "{expected}");
             client.run_inline("FLUSHALL").await;
             assert_eq!(outcomes(&client.run_inline(&together).await), expected);
+        });
+    }
+}
+
+#[test]
+fn a_standby_refuses_only_the_commands_and_transactions_that_write() {
+    for shards in [1, 3] {
+        with_nodes(3, shards, async |nodes| {
+            nodes.ports[0].node.admin().follow(FollowRequest::Begin, Instant::now() + PATIENCE).await.unwrap();
+            let both = transactions(&["EXISTS a|EXISTS b", "INCR a|INCR b"]);
+            let pipeline = format!("SET a 1\r\nEXISTS b\r\n{both}EVAL_RO \"return 7\" 1 c\r\nSET c 1\r\nEXISTS a");
+            let expected = "-READONLY :0 *2 :0 :0 -READONLY :7 -READONLY :0";
+            assert_eq!(outcomes(&nodes.ask(0, &pipeline).await), expected, "{shards} shards");
         });
     }
 }
