@@ -358,14 +358,9 @@ impl Shard {
     }
 
     pub(super) async fn wait_until_time_past(&self, due: LogTime, deadline: Instant) -> Result<(), ShardReadError> {
-        let mut progress = self.watch_progress();
-        let passed = progress.wait_for(|progress| due <= progress.now || progress.is_sealed);
-        match tokio::time::timeout_at(deadline, passed).await {
-            Ok(Ok(progress)) if progress.now < due => Err(ShardReadError::NotLeader),
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_closed)) => Err(ShardReadError::Halted),
-            Err(_elapsed) => Err(ShardReadError::Deadline),
-        }
+        let passed = self.wait_for_progress(move |progress| due <= progress.now || progress.is_sealed);
+        let progress = tokio::time::timeout_at(deadline, passed).await.or(Err(ShardReadError::Deadline))??;
+        if progress.now < due { Err(ShardReadError::NotLeader) } else { Ok(()) }
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::coalesce::{CoalescedRequests, CoalescingError, CoalescingQueue};
 use crate::replica::Shard;
+use crate::replica::machine::ApplyProgress;
 
 /// Why no quorum confirmed the leader for a linearizable read. The read may be tried again, at this replica or another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,12 +80,21 @@ impl Shard {
 
     pub(in crate::replica) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadConfirmError> {
         if !self.has_applied(index) {
-            let mut progress = self.watch_progress();
-            let applied = async { progress.wait_for(|_| self.has_applied(index)).await.map(drop) };
-            let applied = Box::pin(self.unless_blocked(applied)).await.ok_or(ReadConfirmError::NotLeader)?;
-            applied.map_err(|_closed| ReadConfirmError::Halted)?;
+            self.wait_for_progress(|_| self.has_applied(index)).await?;
         }
         Ok(())
+    }
+
+    /// Waits until the replica has applied what a read needs. One that is [blocked](Self::is_blocked) never will, so
+    /// the read must then be tried elsewhere.
+    pub(in crate::replica) async fn wait_for_progress(
+        &self,
+        is_reached: impl Fn(&ApplyProgress) -> bool,
+    ) -> Result<ApplyProgress, ReadConfirmError> {
+        let mut progress = self.watch_progress();
+        let reached = progress.wait_for(is_reached);
+        let reached = Box::pin(self.unless_blocked(reached)).await.ok_or(ReadConfirmError::NotLeader)?;
+        reached.map_err(|_closed| ReadConfirmError::Halted)
     }
 
     /// Asks the followers whether this replica still leads. Returns `false` if no majority says so by `deadline`.

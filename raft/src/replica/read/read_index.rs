@@ -169,11 +169,9 @@ impl Shard {
     }
 
     async fn wait_for_read_index(&self, index: &ReadIndexResponse, deadline: Instant) -> Result<(), ShardReadError> {
-        let mut progress = self.watch_progress();
-        let reached = progress.wait_for(|progress| index.is_reached(progress));
-        match timeout_at(deadline, reached).await {
+        match timeout_at(deadline, self.wait_for_progress(|progress| index.is_reached(progress))).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_closed)) => Err(ShardReadError::Halted),
+            Ok(Err(why)) => Err(why.into()),
             Err(_elapsed) if self.halt_reason().is_some() => Err(ShardReadError::Halted),
             Err(_elapsed) => {
                 let applied = self.read_applied_state().state.revision();

@@ -216,7 +216,6 @@ impl Shard {
     /// Waits until the replica has reached a revision. The child of a split or merge may be given another shard's, which
     /// it never reaches, so for a child it is enough to have all that was acknowledged.
     pub(crate) async fn wait_for_revision(&self, wanted: Revision, deadline: Instant) -> Result<(), ShardReadError> {
-        let mut progress = self.watch_progress();
         let is_current = async {
             while !self.read_applied_state().state.has_parents() || self.settled_cursor(deadline).await.is_none() {
                 sleep(REFRESH_INTERVAL_ACTIVE).await;
@@ -225,13 +224,12 @@ impl Shard {
         let reached = async {
             tokio::select! {
                 biased;
-                reached = progress.wait_for(|it| wanted <= it.applied || it.is_sealed) => reached.map(drop),
+                reached = self.wait_for_progress(|it| wanted <= it.applied || it.is_sealed) => reached.map(drop),
                 () = is_current => Ok(()),
             }
         };
         match timeout_at(deadline, Box::pin(reached)).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_closed)) => Err(ShardReadError::Halted),
+            Ok(reached) => reached.map_err(ShardReadError::from),
             Err(_elapsed) => {
                 let applied = self.read_applied_state().state.revision();
                 Err(ShardReadError::Behind { applied, wanted })

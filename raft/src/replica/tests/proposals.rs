@@ -1,9 +1,11 @@
 //! Shards of one replica each, on simulated seams: how commands become entries.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{
-    ClusterId, Key, LeaderTerm, ReleaseVersion, ReplicaId, Slot, SlotMapEpoch, Value, WalSequence,
+    ClusterId, Key, LeaderTerm, LogTime, ReleaseVersion, ReplicaId, Revision, Slot, SlotMapEpoch, Value, WalSequence,
 };
 use steadfast_io::transport::boots::BootChain;
 use steadfast_io::transport::exchange::PeerStatusMessage;
@@ -19,6 +21,7 @@ use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
+use crate::replica::lookup::ShardReadError;
 use crate::replica::network::ReplicaNetwork;
 use crate::replica::write::headroom::MemoryHeadroom;
 use crate::replica::write::pacer::ProposalPacer;
@@ -238,6 +241,28 @@ async fn tick_entry_advances_log_time_without_changing_the_revision() {
         shard.inner.proposer.request_entry_even_if_empty();
         progress.wait_for(|progress| now < progress.now).await.unwrap();
         assert_eq!(shard.read_applied_state().state.revision().0, 0);
+    })
+    .await;
+}
+
+/// The router then sends it to the next leader.
+#[tokio::test(start_paused = true)]
+async fn read_that_waits_for_an_expiry_or_a_revision_leaves_a_replica_that_is_blocked() {
+    run_simulated(async {
+        let wal = wal_with_sync_latency(Duration::from_millis(1));
+        let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
+        let deadline = Instant::now() + Duration::from_secs(5);
+        let block = async {
+            sleep(Duration::from_millis(100)).await;
+            shard.inner.is_blocked.store(true, Ordering::Relaxed);
+            shard.inner.leadership_changes.send_replace(());
+        };
+        let (expiry, revision, ()) = tokio::join!(
+            shard.wait_until_time_past(LogTime(u64::MAX), deadline),
+            shard.wait_for_revision(Revision(u64::MAX), deadline),
+            block,
+        );
+        assert_eq!([expiry, revision], [Err(ShardReadError::NotLeader); 2]);
     })
     .await;
 }
