@@ -30,6 +30,9 @@ pub struct KeyCounts {
 
 layout!(struct KeyCounts { keys, expiring_keys });
 
+/// Some shards, and for each prefix the number and bytes of their keys with it.
+type LedPrefixTotals = (Vec<ShardId>, Vec<(u64, u64)>);
+
 impl<'a> StatusHandle<'a> {
     /// Returns the counts of all databases, in their order, without the shards of which no replica answers. A client
     /// of Redis Cluster gets those of this node's group, which has its share of a shard that it covers in part.
@@ -73,16 +76,19 @@ impl<'a> StatusHandle<'a> {
     }
 
     /// Returns the data shards that this node leads, and the number and bytes of their keys with each prefix.
-    pub fn prefix_totals(self, db: Database, prefixes: &[Vec<u8>]) -> (Vec<ShardId>, Vec<(u64, u64)>) {
-        let (mut shards, mut sums) = (Vec::new(), vec![(0, 0); prefixes.len()]);
-        for shard in self.node.local_data_shards().into_iter().filter(Shard::is_leader) {
-            shards.push(shard.group().shard);
-            for (sum, prefix) in sums.iter_mut().zip(prefixes) {
-                let totals = shard.read_applied_state().state.keyspace().prefix_totals(db, prefix);
-                *sum = (sum.0 + totals.keys as u64, sum.1 + totals.bytes);
+    pub fn prefix_totals(self, db: Database, prefixes: &'a [Vec<u8>]) -> BoxFuture<'a, LedPrefixTotals> {
+        Box::pin(async move {
+            let led: Vec<_> = self.node.local_data_shards().into_iter().filter(Shard::is_leader).collect();
+            join_all(led.iter().map(Shard::wait_briefly_for_finish)).await;
+            let mut sums = vec![(0, 0); prefixes.len()];
+            for shard in &led {
+                for (sum, prefix) in sums.iter_mut().zip(prefixes) {
+                    let totals = shard.read_applied_state().state.keyspace().prefix_totals(db, prefix);
+                    *sum = (sum.0 + totals.keys as u64, sum.1 + totals.bytes);
+                }
             }
-        }
-        (shards, sums)
+            (led.iter().map(|shard| shard.group().shard).collect(), sums)
+        })
     }
 
     /// Whether a split or merge is at work on `shard`, or has ended it.

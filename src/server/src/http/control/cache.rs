@@ -64,7 +64,7 @@ pub(in crate::http) async fn handle_prefix_totals(app: &HttpSharedState, uri: &U
         let detail = format!("prefixes64 is not a list of up to {} prefixes in base64url", limits::PAGE_KEYS_MAX);
         return Err(ErrorCode::BadParameter.with_hint(detail, "prefixes64=Y2FydC8,dXNlcjo"));
     };
-    let (shards, totals) = app.node.status().prefix_totals(query.db()?.unwrap_or_default(), &prefixes);
+    let (shards, totals) = app.node.status().prefix_totals(query.db()?.unwrap_or_default(), &prefixes).await;
     let view = PrefixTotalsView {
         shards: shards.into_iter().map(|shard| shard.0).collect(),
         prefixes: totals.into_iter().map(|(keys, bytes)| PrefixTotals { keys, bytes }).collect(),

@@ -184,6 +184,15 @@ fn info_counts_the_keys_of_an_acknowledged_commit_across_shards() {
 }
 
 #[test]
+fn totals_by_prefix_have_the_keys_of_an_acknowledged_commit_across_shards() {
+    with_zones(3, async |nodes| {
+        nodes.time(LEADER, 0, "MULTI\r\nINCR a\r\nINCR b\r\nINCR c\r\nEXEC").await;
+        let (_, totals) = nodes.ports[LEADER].node.status().prefix_totals(Database::ZERO, &[Vec::new()]).await;
+        assert_eq!(totals[0].0, 3);
+    });
+}
+
+#[test]
 fn a_write_is_admitted_by_what_an_acknowledged_commit_across_shards_has_added_or_freed() {
     let settings = NodeTuning { memory_bytes_max: Some(2 << 20), ..NodeTuning::default() };
     with_zones_and_settings(3, &settings, async |nodes| {
