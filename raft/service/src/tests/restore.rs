@@ -209,6 +209,14 @@ fn request_across_shards_is_refused_whole_while_one_of_them_follows() {
             for words in [&["MSET", a, "1", b, "1"][..], &["EVAL", script, "2", a, b]] {
                 assert_eq!(run(node, words).await, Err(FOLLOWING), "{words:?}");
             }
+            // This is the transaction of the HTTP API.
+            let put = |name: &'static str| KeyCommand::Put {
+                key: Key::try_from(Bytes::from(name)).expect("it is short"),
+                value: Value::try_from(Bytes::from(name)).expect("it is short"),
+                ttl: None,
+            };
+            let transaction = WriteRequest::transaction(Vec::new(), vec![put(a), put(b)], Vec::new(), 0);
+            assert_eq!(node.keys().write(transaction, deadline()).await.map(drop), Err(FOLLOWING));
             assert_eq!(run(node, &["EXISTS", a, b]).await, Ok(RedisReply::Integer(0)));
         });
     }
