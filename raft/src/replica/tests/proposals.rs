@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{
-    ClusterId, Key, LeaderTerm, LogTime, ReleaseVersion, ReplicaId, Revision, Slot, SlotMapEpoch, Value, WalSequence,
+    ClusterId, Key, LeaderTerm, LogTime, ReleaseVersion, ReplicaId, Revision, Slot, SlotMapEpoch, Value, Vote,
+    WalSequence,
 };
 use steadfast_io::transport::boots::BootChain;
 use steadfast_io::transport::exchange::PeerStatusMessage;
@@ -23,9 +24,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::*;
 use crate::replica::lookup::ShardReadError;
 use crate::replica::network::ReplicaNetwork;
+use crate::replica::types::to_raft_vote;
 use crate::replica::write::headroom::MemoryHeadroom;
 use crate::replica::write::pacer::ProposalPacer;
 use crate::replica::write::propose::ProposalHandle;
+use crate::replica::write::submit::HeldEntry;
 use crate::replica::{RaftTimers, Shard, ShardOpenParams};
 
 pub(super) const ME: NodeId = NodeId(1);
@@ -332,6 +335,34 @@ async fn replica_halts_at_an_entry_from_a_later_release() {
         })
         .await;
     }
+}
+
+/// Another leader may have changed the state on which the entry was worked out.
+#[tokio::test(start_paused = true)]
+async fn held_entry_is_refused_if_its_replica_leads_again_in_a_later_term() {
+    run_simulated(async {
+        let wal = wal_with_sync_latency(Duration::from_millis(1));
+        let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
+        let patience = Duration::from_secs(30);
+        let deadline = Instant::now() + patience;
+        let (hold, _) = shard.hold(patience, deadline).await.expect("it leads");
+
+        let term = LeaderTerm { number: hold.position.term.number + 1, leader: ReplicaId::new(NodeId(2), 1) };
+        let vote = to_raft_vote(Vote { term, committed: true });
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        assert!(shard.raft().append_entries(heartbeat).await.unwrap().is_ok());
+        while !shard.is_leader() || shard.leadership().term.number <= term.number {
+            shard.raft().trigger().elect(false).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+        }
+
+        assert!(hold.is_intact());
+        let entry = HeldEntry { commands: vec![put_command(1)], tags: Vec::new() };
+        let proposed = shard.propose_held(hold, entry, wal.reserve_for_proposal(1).unwrap(), deadline).await;
+        assert_eq!(proposed, Err(ProposalError::NotLeader));
+        assert_eq!(shard.read_applied_state().state.revision().0, 0);
+    })
+    .await;
 }
 
 /// Since then the shard may have grown under another leader, and that budget would evict it all.
