@@ -69,9 +69,9 @@ class Year(contextlib.ExitStack):
         self.prometheus = self.enter_context(Prometheus(self.folder / "prometheus", self.sites, self.create_user("prometheus", "--read", "none:"), self.speed))
         self.shop.point_at(self.first)
         self.shop.run_once("open")
-        self.diary.say(f"the cache is full, with {self.shop.fill(1)} keys")
         self.start_archive()
         self.start_standby(self.first, self.second)
+        self.diary.say(f"the cache is full, with {self.shop.fill(1)} keys")
         self.every(BACKUP_INTERVAL_S / self.speed, self.back_up)
         self.shop.deploy(self.first)
 
