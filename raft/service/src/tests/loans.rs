@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use steadfast_codec::types::NodeId;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_sys::memory::ProcessMemory;
 use tokio::time::{Instant, sleep};
 
@@ -47,6 +49,14 @@ async fn fill(host: &SimHost, prefix: &str) -> usize {
     }
     sleep(Duration::from_secs(2)).await;
     refused
+}
+
+async fn become_standby(host: &SimHost) {
+    let calls = vec![RedisCall::set_checkpoint(PROMOTION_CHECKPOINT, "marker".into(), None)];
+    for request in [FollowRequest::Load { attempt: None, calls }, FollowRequest::HandOver("marker".into())] {
+        assert_eq!(host.node.admin().follow(request, Instant::now() + PATIENCE).await, Ok(RedisReply::Done));
+    }
+    sleep(Duration::from_secs(3)).await;
 }
 
 fn tenths_of_mib(host: &SimHost) -> u64 {
@@ -112,8 +122,7 @@ fn a_cache_at_its_limit_does_not_shrink_beside_a_clone() {
 fn a_standby_may_hold_what_its_source_has_borrowed_while_its_process_has_room() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
-        let become_standby = FollowRequest::HandOver("marker".into());
-        hosts[0].node.admin().follow(become_standby, Instant::now() + PATIENCE).await.expect("all are up");
+        become_standby(&hosts[0]).await;
         for (resident_bytes, bytes_max) in [(14 * MIB, OWN_BYTES + LENDABLE_BYTES), (LIMIT_BYTES, OWN_BYTES)] {
             RESIDENT_BYTES.set(resident_bytes);
             sleep(Duration::from_secs(10)).await;
