@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join;
-use steadfast_codec::types::NodeId;
+use steadfast_codec::types::{NodeId, Revision};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
@@ -128,6 +128,18 @@ fn a_standby_may_hold_what_its_source_has_borrowed_while_its_process_has_room() 
             sleep(Duration::from_secs(10)).await;
             assert_eq!(hosts[0].node.inner.replicas.capacity.bytes_max(), Some(bytes_max));
         }
+    });
+}
+
+#[test]
+fn a_promoted_standby_keeps_what_it_has_borrowed() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        become_standby(&hosts[0]).await;
+        let promote = FollowRequest::End(Revision(0));
+        hosts[0].node.admin().follow(promote, Instant::now() + PATIENCE).await.expect("all are up");
+        sleep(Duration::from_secs(3)).await;
+        assert!(57 <= tenths_of_mib(&hosts[0]), "{}", tenths_of_mib(&hosts[0]));
     });
 }
 

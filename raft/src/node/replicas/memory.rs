@@ -6,13 +6,14 @@ use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_codec::{Feature, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
+use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::keyspace::lookups::{HitCounts, KeyLookups};
 use steadfast_state::machine::meta::ClusterMap;
 
 use super::LocalReplicas;
 use crate::replica::Shard;
 use crate::replica::uses::KeyUses;
-use crate::replica::write::capacity::ReplicaGrowthBudget;
+use crate::replica::write::capacity::{ReplicaGrowthBudget, ReplicaMemoryUsage};
 
 /// Tells a shard's leader by how many bytes the shard may grow at this node, or must shrink.
 pub const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
@@ -91,7 +92,7 @@ impl LocalReplicas {
         let shards = self.serving_data_shards();
         // Each is asked, so that each is refreshed.
         self.capacity.update_lag_flag(|| shards.iter().filter(|shard| !shard.is_leader_or_barely_stale()).count() == 0);
-        let holdings = |policy| shards.iter().map(|shard| shard.memory_usage(policy)).collect();
+        let holdings = |policy| shards.iter().map(|shard| usage_once_promoted(shard, policy)).collect();
         let mut budgets = self.capacity.divide_budgets(holdings).into_iter().flatten();
         let with_budget = |shard: Shard| {
             // A budget from the time of a restore would outlive it, and evict the keys that have come since.
@@ -146,4 +147,12 @@ impl LocalReplicas {
             }
         }
     }
+}
+
+/// A shard that follows evicts nothing yet, but counts as if it could. The shards of a standby open one by one, and the
+/// first would otherwise have to give back the whole loan.
+fn usage_once_promoted(shard: &Shard, policy: EvictionPolicy) -> ReplicaMemoryUsage {
+    let is_following = shard.read_applied_state().state.restore_cordon().is_following();
+    let usage = shard.memory_usage(policy);
+    if is_following { ReplicaMemoryUsage { evictable_bytes: usage.bytes, ..usage } } else { usage }
 }
