@@ -11,6 +11,7 @@ use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_sys::memory::ProcessMemory;
 use tokio::time::{Instant, sleep};
 
+use super::cross_shard::parse;
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy, put};
 use super::{PATIENCE, SimHost, SimHostOptions, SimNetwork, start_fresh_host, with_hosts};
 use crate::admin::backup::BackupKind;
@@ -140,6 +141,23 @@ fn a_promoted_standby_keeps_what_it_has_borrowed() {
         hosts[0].node.admin().follow(promote, Instant::now() + PATIENCE).await.expect("all are up");
         sleep(Duration::from_secs(3)).await;
         assert!(57 <= tenths_of_mib(&hosts[0]), "{}", tenths_of_mib(&hosts[0]));
+    });
+}
+
+#[test]
+fn a_standby_may_exceed_its_limit_by_as_much_as_its_source() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        let (host, value) = (&hosts[0], "v".repeat(52_000));
+        become_standby(host).await;
+        for number in 0..160 {
+            let replay = FollowRequest::Replay(vec![parse(host, &["SET", &format!("later {number}"), &value])]);
+            if host.node.admin().follow(replay, Instant::now() + PATIENCE).await.is_err() {
+                break;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+        assert!((65..=110).contains(&tenths_of_mib(host)), "{}", tenths_of_mib(host));
     });
 }
 

@@ -231,10 +231,18 @@ impl LocalReplicas {
 
     /// Whether `growth` more bytes fit beside `reserved` ones, now or after eviction.
     fn has_memory_for(&self, shard: &Shard, growth: u64, reserved: u64) -> bool {
-        let bound_bytes = self.capacity.bytes_max().unwrap_or(u64::MAX);
+        let bound_bytes = self.capacity.bytes_max().unwrap_or(u64::MAX).saturating_add(self.source_overshoot_bytes());
         growth == 0
             || (self.state_bytes() + reserved).saturating_add(growth) <= bound_bytes
             || self.capacity.is_within_overshoot() && self.can_evict_for(shard, growth)
+    }
+
+    /// Returns by how much a node may exceed its limit because it follows a cache. That cache exceeds its own limit until
+    /// it has evicted, and the evictions that make room for one shard's writes may be another shard's.
+    fn source_overshoot_bytes(&self) -> u64 {
+        let capacity = &self.capacity;
+        let is_granted = capacity.is_following() && capacity.evicts() && !capacity.headroom().is_used_up();
+        if is_granted { capacity.overshoot_bytes_max() } else { 0 }
     }
 
     /// One command may take the place of many keys, but not of most.
