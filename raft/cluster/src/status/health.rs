@@ -210,7 +210,10 @@ impl StatusMonitor {
                 && refusal.state_bytes <= bytes_with_margin
         });
         let can_evict = |shard: &Shard| {
-            policy != EvictionPolicy::NoEviction && 0 < shard.read_applied_state().state.evictable_bytes(policy)
+            let state = &shard.read_applied_state().state;
+            // The source of a standby evicts for it.
+            policy != EvictionPolicy::NoEviction
+                && (state.restore_cordon().is_following() || 0 < state.evictable_bytes(policy))
         };
         has_refused || bytes_max <= bytes_with_margin && !self.replicas.serving().iter().any(can_evict)
     }

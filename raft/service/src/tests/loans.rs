@@ -162,6 +162,19 @@ fn a_standby_may_exceed_its_limit_by_as_much_as_its_source() {
 }
 
 #[test]
+fn the_standby_of_a_full_cache_does_not_count_as_full() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        become_standby(&hosts[0]).await;
+        let replay = FollowRequest::Replay(vec![parse(&hosts[0], &["SET", "later", &"v".repeat(300_000)])]);
+        hosts[0].node.admin().follow(replay, Instant::now() + PATIENCE).await.expect("there is room");
+        sleep(Duration::from_secs(3)).await;
+        let nodes = hosts[0].node.inner.monitor.health_of_nodes();
+        assert!(nodes.values().all(|it| !it.is_memory_full), "{nodes:?}");
+    });
+}
+
+#[test]
 fn only_a_node_that_can_give_memory_back_borrows_it() {
     for policy in [EvictionPolicy::NoEviction, EvictionPolicy::VolatileLru] {
         with_hosts(0, move |_, fabric| async move {
