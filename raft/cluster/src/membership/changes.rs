@@ -36,7 +36,6 @@ use super::upgrade::check_release;
 use crate::placement::facts::PlacementFacts;
 use crate::placement::plan::{self, PlacementPlan};
 use crate::placement::policy;
-use crate::status::reports::is_borrowing_memory;
 
 /// Who the history names for changes that nodes request by themselves.
 pub const SELF_FORMING_REQUESTER: &str = "cluster_size";
@@ -198,8 +197,7 @@ impl LocalMembershipReconciler {
                 return Err(self.already_done_error(&table, found));
             }
             let (requests, warning) = self.validate_and_resolve_request(&table, asked, deadline).await?;
-            let question = if is_borrowing_memory(map) { CACHE_MEMORY_LIMIT } else { MEMORY_LIMIT };
-            let joining_bytes_max = self.ask_joining_node(asked, question, deadline).await?;
+            let joining_bytes_max = self.ceiling_of_joining_node(map, asked, deadline).await?;
             facts.memory_bytes_max.extend(joining_bytes_max.map(|bytes| (plan::JOINING_NODE, bytes)));
             let mut plan = plan::plan_requests(map, &requests, &facts);
             if plan.as_ref().is_some_and(|plan| plan.makes_room) {
@@ -239,6 +237,22 @@ impl LocalMembershipReconciler {
             }
             sleep(REPORT_POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns the most data that the node can hold which a request adds, if it has a limit.
+    async fn ceiling_of_joining_node(
+        &self,
+        map: &ClusterMap,
+        asked: &MembershipChangeRequest,
+        deadline: Instant,
+    ) -> Result<Option<u64>, MembershipChangeError> {
+        let terms = self.monitor.loan_terms(map);
+        let own_bytes = self.ask_joining_node(asked, MEMORY_LIMIT, deadline).await?;
+        if !terms.is_borrowing {
+            return Ok(own_bytes);
+        }
+        let all_bytes = self.ask_joining_node(asked, CACHE_MEMORY_LIMIT, deadline).await?;
+        Ok(terms.ceiling_bytes(own_bytes, all_bytes.unwrap_or(0).saturating_sub(own_bytes.unwrap_or(0))))
     }
 
     /// Returns the answer of the node that a request adds, if it has one and its release knows the question.

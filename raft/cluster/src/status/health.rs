@@ -148,8 +148,9 @@ impl StatusMonitor {
     /// Returns the health of the members that have reported lately. Their memory limits include what a cache may borrow.
     pub fn health_of_nodes(&self) -> BTreeMap<NodeId, NodeHealthReport> {
         let table = self.ctx.routing_table();
-        let mut nodes = self.peer_reports.recent_health(table.cluster_map());
-        let memory_bytes_max = self.own_ceiling_bytes(table.cluster_map());
+        let terms = self.loan_terms(table.cluster_map());
+        let mut nodes = self.peer_reports.recent_health(terms);
+        let memory_bytes_max = self.own_ceiling_bytes(terms);
         nodes.insert(self.ctx.node_id(), NodeHealthReport { memory_bytes_max, ..self.own_health() });
         nodes.retain(|node, _| table.cluster_map().nodes().contains_key(node));
         nodes

@@ -24,6 +24,9 @@ use super::StatusMonitor;
 use crate::placement::facts::PlacementFacts;
 use crate::placement::{node_groups, policy};
 
+/// What a node can borrow is judged in so many steps, so that its limit does not change with each write.
+const LOAN_STEPS: u64 = 16;
+
 #[derive(Debug, Default)]
 pub struct PeerReports {
     latest: Mutex<BTreeMap<NodeId, ReceivedPeerReport>>,
@@ -48,23 +51,37 @@ struct ReceivedPeerReport {
     memory_bytes_max: Option<u64>,
     /// What a cache on the peer may borrow beyond that.
     lendable_bytes: u64,
+    /// The peer's data that the eviction policy must keep.
+    unevictable_bytes: u64,
 }
 
-/// Whether the nodes of a cluster may hold more than their `memory_max`.
-pub(crate) fn is_borrowing_memory(map: &ClusterMap) -> bool {
-    map.eviction_policy() != EvictionPolicy::NoEviction && map.release().has(Feature::MemoryLoans)
+/// What decides how much the nodes may borrow. They learn of a new policy or release at different moments, so their limits
+/// can be compared only if the same terms hold for all.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LoanTerms {
+    pub(crate) is_borrowing: bool,
+    /// The data of all nodes that the eviction policy may evict, and the rest.
+    evictable_bytes: u64,
+    unevictable_bytes: u64,
 }
 
-/// Returns the most data that a node may hold. Nodes learn of a new policy or release at different moments, so their
-/// limits can be compared only if one `map` decides for all.
-fn ceiling_bytes(map: &ClusterMap, memory_bytes_max: Option<u64>, lendable_bytes: u64) -> Option<u64> {
-    let loan_bytes = if is_borrowing_memory(map) { lendable_bytes } else { 0 };
-    memory_bytes_max.map(|bytes| bytes.saturating_add(loan_bytes))
+impl LoanTerms {
+    /// Returns the most data that a node can hold, of the kinds that the cluster has now. What its policy must keep has to
+    /// fit into `memory_max`.
+    pub(crate) fn ceiling_bytes(self, memory_bytes_max: Option<u64>, lendable_bytes: u64) -> Option<u64> {
+        let own_bytes = memory_bytes_max?;
+        let can_give_back = |bytes: &u64| {
+            u128::from(*bytes) * u128::from(self.unevictable_bytes)
+                <= u128::from(own_bytes) * u128::from(self.evictable_bytes)
+        };
+        let loan_bytes = (1..=LOAN_STEPS).map(|step| lendable_bytes * step / LOAN_STEPS).rfind(can_give_back);
+        Some(own_bytes.saturating_add(loan_bytes.filter(|_| self.is_borrowing).unwrap_or(0)))
+    }
 }
 
 impl ReceivedPeerReport {
-    fn ceiling_bytes(&self, map: &ClusterMap) -> Option<u64> {
-        ceiling_bytes(map, self.memory_bytes_max, self.lendable_bytes)
+    fn ceiling_bytes(&self, terms: LoanTerms) -> Option<u64> {
+        terms.ceiling_bytes(self.memory_bytes_max, self.lendable_bytes)
     }
 }
 
@@ -95,6 +112,7 @@ impl PeerReports {
             ports,
             memory_bytes_max,
             lendable_bytes,
+            unevictable_bytes: exchange.unevictable_bytes.unwrap_or(0),
         };
         latest.insert(node, report);
         // Nodes that have left the cluster are silent: they go first.
@@ -104,12 +122,12 @@ impl PeerReports {
         }
     }
 
-    /// Returns the health of the peers that have reported it lately, with the memory limits that `map` gives them.
-    pub(super) fn recent_health(&self, map: &ClusterMap) -> BTreeMap<NodeId, NodeHealthReport> {
+    /// Returns the health of the peers that have reported it lately, with the memory limits that `terms` give them.
+    pub(super) fn recent_health(&self, terms: LoanTerms) -> BTreeMap<NodeId, NodeHealthReport> {
         let latest = self.latest.lock();
         let fresh = latest.iter().filter(|(_, it)| it.received_at.elapsed() < limits::PEER_SILENCE_MAX);
         let health = |report: &ReceivedPeerReport| {
-            Some(NodeHealthReport { memory_bytes_max: report.ceiling_bytes(map), ..report.health.clone()? })
+            Some(NodeHealthReport { memory_bytes_max: report.ceiling_bytes(terms), ..report.health.clone()? })
         };
         fresh.filter_map(|(node, report)| Some((*node, health(report)?))).collect_map()
     }
@@ -150,14 +168,30 @@ impl StatusMonitor {
             arrivals: Some(self.leaders.own_arrivals()),
             work: Some(NodeWork { reports: self.ctx.work.own_reports() }),
             lendable_bytes: Some(self.ctx.config.settings.lendable_bytes),
+            unevictable_bytes: Some(self.replicas.unevictable_bytes()),
             sentinel_offset: self.sentinel_offset.get().copied(),
             ..self.ctx.directory.build_status_exchange()
         }
     }
 
-    pub(super) fn own_ceiling_bytes(&self, map: &ClusterMap) -> Option<u64> {
+    pub(crate) fn loan_terms(&self, map: &ClusterMap) -> LoanTerms {
+        let (mut bytes, mut unevictable_bytes) = (self.replicas.state_bytes(), self.replicas.unevictable_bytes());
+        let latest = self.peer_reports.latest.lock();
+        for report in map.nodes().keys().filter_map(|node| latest.get(node)) {
+            bytes += report.health.as_ref().map_or(0, |it| it.memory_bytes);
+            unevictable_bytes += report.unevictable_bytes;
+        }
+        LoanTerms {
+            is_borrowing: map.eviction_policy() != EvictionPolicy::NoEviction
+                && map.release().has(Feature::MemoryLoans),
+            evictable_bytes: bytes.saturating_sub(unevictable_bytes),
+            unevictable_bytes,
+        }
+    }
+
+    pub(super) fn own_ceiling_bytes(&self, terms: LoanTerms) -> Option<u64> {
         let settings = &self.ctx.config.settings;
-        ceiling_bytes(map, settings.memory_bytes_max, settings.lendable_bytes)
+        terms.ceiling_bytes(settings.memory_bytes_max, settings.lendable_bytes)
     }
 
     /// Takes in a peer's status report, or says why the peer must stop.
@@ -337,10 +371,11 @@ impl StatusMonitor {
             }
         }
         let (table, own) = (self.ctx.routing_table(), self.ctx.node_id());
+        let terms = self.loan_terms(table.cluster_map());
         let latest = self.peer_reports.latest.lock();
         // Of whatever age: a node that seemed to have no limit for a moment would get replicas, and lose them again.
-        let limits = latest.iter().map(|(node, report)| (*node, report.ceiling_bytes(table.cluster_map())));
-        let limits = limits.chain([(own, self.own_ceiling_bytes(table.cluster_map()))]);
+        let limits = latest.iter().map(|(node, report)| (*node, report.ceiling_bytes(terms)));
+        let limits = limits.chain([(own, self.own_ceiling_bytes(terms))]);
         let limits = limits.filter(|(node, _)| table.cluster_map().nodes().contains_key(node));
         let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect_map();
         let unreported = reachable.iter().copied().filter(|node| *node != own && !latest.contains_key(node)).collect();
@@ -451,5 +486,20 @@ fn fill_in_lags(nodes: &mut [NodeReport]) {
         let lag =
             |it: &ReplicaReport| behind.get(&it.group).map(|behind| behind.get(&it.replica).copied().unwrap_or(0));
         node.lag_entries = node.replicas.iter().filter_map(lag).max();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_counts_as_borrowing_only_what_it_could_give_back() {
+        let ceiling_bytes = |is_borrowing, evictable_bytes, unevictable_bytes| {
+            LoanTerms { is_borrowing, evictable_bytes, unevictable_bytes }.ceiling_bytes(Some(400), 160)
+        };
+        assert_eq!([ceiling_bytes(false, 9, 0), ceiling_bytes(true, 0, 9)], [Some(400); 2]);
+        assert_eq!([ceiling_bytes(true, 0, 0), ceiling_bytes(true, 9, 9)], [Some(560); 2]);
+        assert_eq!([ceiling_bytes(true, 100, 900), ceiling_bytes(true, 101, 900)], [Some(440); 2]);
     }
 }

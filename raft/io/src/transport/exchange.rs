@@ -75,8 +75,10 @@ pub struct PeerStatusMessage {
     pub work: Option<NodeWork>,
     /// What a cache on the sender may borrow beyond its `memory_max`. Only in an exchange with `work`.
     pub lendable_bytes: Option<u64>,
+    /// The sender's data that the eviction policy must keep. Only in an exchange with `lendable_bytes`.
+    pub unevictable_bytes: Option<u64>,
     /// What must be added to the sender's Redis port, wrapping, to get its Sentinel port; 0 if it has none. Only in an
-    /// exchange with `lendable_bytes`.
+    /// exchange with `unevictable_bytes`.
     pub sentinel_offset: Option<u16>,
 }
 
@@ -245,6 +247,7 @@ layout!(struct PeerStatusMessage {
     arrivals: OptionalTrailingField,
     work: OptionalTrailingField,
     lendable_bytes: OptionalTrailingField,
+    unevictable_bytes: OptionalTrailingField,
     sentinel_offset: OptionalTrailingField,
 });
 layout!(struct NodeWork { reports: LengthPrefixedListCodec::U32(limits::WORK_REPORTS_MAX, "number of reports on work") });

@@ -180,6 +180,8 @@ fn only_a_node_that_can_give_memory_back_borrows_it() {
         with_hosts(0, move |_, fabric| async move {
             let hosts = start_full_cache(&fabric, policy).await;
             assert!(tenths_of_mib(&hosts[0]) <= 40, "{policy}: {}", tenths_of_mib(&hosts[0]));
+            let limits = hosts[0].node.admin().memory_limits_of_nodes();
+            assert!(limits.iter().all(|(_, bytes)| *bytes == OWN_BYTES), "{policy}: {limits:?}");
         });
     }
 }

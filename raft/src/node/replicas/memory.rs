@@ -29,6 +29,17 @@ impl LocalReplicas {
         self.capacity.used_bytes()
     }
 
+    /// Returns how much of the data the eviction policy must keep. A standby borrows whatever its keys are.
+    pub fn unevictable_bytes(&self) -> u64 {
+        let policy = self.capacity.policy();
+        let of_shard = |shard: &Shard| {
+            let state = &shard.read_applied_state().state;
+            let is_following = state.restore_cordon().is_following();
+            if is_following { 0 } else { state.bytes().saturating_sub(state.evictable_bytes(policy)) }
+        };
+        self.serving_data_shards().iter().map(of_shard).sum()
+    }
+
     pub fn set_eviction_rules(&self, map: &ClusterMap) {
         self.capacity.set_cluster_release(map.release());
         self.capacity.set_policy(map.eviction_policy());

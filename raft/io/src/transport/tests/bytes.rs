@@ -212,6 +212,7 @@ fn status_exchange_matches_golden_bytes() {
         arrivals: None,
         work: None,
         lendable_bytes: None,
+        unevictable_bytes: None,
         sentinel_offset: None,
     };
     let expected = [
@@ -308,8 +309,13 @@ fn work_is_appended_to_an_exchange_in_version_6() {
     let expected = ["06", &to_hex(&without.encode()[1..]), "00000001", "00000004", "06", "05", "01", "00000007", "01"];
     assert_eq!(to_hex(&exchange.encode()), expected.concat());
     assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
-    let exchange = PeerStatusMessage { lendable_bytes: Some(9), sentinel_offset: Some(300), ..exchange };
-    assert_eq!(to_hex(&exchange.encode()), expected.concat() + "0000000000000009" + "012c");
+    let exchange = PeerStatusMessage {
+        lendable_bytes: Some(9),
+        unevictable_bytes: Some(8),
+        sentinel_offset: Some(300),
+        ..exchange
+    };
+    assert_eq!(to_hex(&exchange.encode()), expected.concat() + "0000000000000009" + "0000000000000008" + "012c");
     assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
 }
 
