@@ -65,8 +65,9 @@ impl Budgets {
         let slot_in = |shard: &Shard| Slot::new(shard.slots.first()?.0);
         let sum = async |calls: Vec<RedisCall>| Ok::<u64, LoadError>(cluster.read_numbers(&calls).await?.iter().sum());
         let evicts = client.eviction().await?.policy != "noeviction";
+        let memory_limits = if evicts { present_limits(client, target).await } else { target.memory_limits.clone() };
         let mut budgets = Vec::new();
-        for &(node, bytes_max) in &target.memory_limits {
+        for (node, bytes_max) in memory_limits {
             let own = shards.iter().filter(|shard| shard.replicas.contains(&node));
             let all_keys = |slot| Database::all().map(move |db| RedisCall::bytes_of_prefix(slot, db, b""));
             let used_bytes = sum(own.filter_map(slot_in).flat_map(all_keys).collect()).await?;
@@ -166,6 +167,15 @@ impl Budgets {
     }
 }
 
+/// Returns how much each node of a cache may hold now. Its process may have no room for all that it could borrow.
+async fn present_limits(client: &Client, target: &RestoreTarget) -> Vec<(u32, u64)> {
+    let limit_of = |(node, ceiling_bytes): (u32, u64)| async move {
+        let present_bytes = client.cache_stats_of_node(node).await.ok().and_then(|it| it.memory_bytes_max);
+        (node, present_bytes.unwrap_or(ceiling_bytes))
+    };
+    join_all(target.memory_limits.iter().copied().map(limit_of)).await
+}
+
 fn has_prefix(key: &Key, prefix: &[u8]) -> bool {
     key.db() == Database::ZERO && key.as_bytes().starts_with(prefix)
 }
@@ -184,5 +194,41 @@ impl Budget {
 
     fn is_exceeded_by(&self, added_bytes: u64, freed_bytes: u64) -> bool {
         self.bytes_max.saturating_sub(self.used_bytes) < added_bytes.saturating_sub(freed_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+    use steadfast_client::transport::{Request, Response, Transport};
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    /// A node that has given back a part of what it had borrowed.
+    #[derive(Debug)]
+    struct ShrunkCache;
+
+    impl Transport for ShrunkCache {
+        fn send(&self, _request: Request) -> oneshot::Receiver<Response> {
+            let stats = json!({
+                "policy": "allkeys-lru", "memory_bytes": 690, "memory_bytes_max": 700,
+                "keys": 1, "bytes": 690, "hits": 0, "misses": 0, "evicted": 0, "expired": 0,
+            });
+            let (sender, response) = oneshot::channel();
+            sender.send(http::Response::new(stats.to_string()).into()).unwrap();
+            response
+        }
+    }
+
+    #[test]
+    fn a_cache_has_room_only_up_to_its_present_limit() {
+        steadfast_sim::simulate(7, async {
+            let client = Client::new(&["http://node".to_owned()], None).unwrap().with_transport(Arc::new(ShrunkCache));
+            let target = RestoreTarget { memory_limits: vec![(1, 800)], ..RestoreTarget::default() };
+            assert_eq!(present_limits(&client, &target).await, [(1, 700)]);
+        });
     }
 }
