@@ -10,8 +10,8 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use tokio::time::Instant;
 
-use super::flush::call_may_use_db_0;
 use super::consumer_polls::concerns_polls;
+use super::flush::call_may_use_db_0;
 use super::{KeysHandle, LargeReply};
 use crate::misplaced::retry_misplaced;
 

@@ -105,8 +105,8 @@ fn backup_begins_while_writes_pause_for_memory() {
 }
 
 #[test]
-fn stream_keeps_its_mark_through_a_long_copy_unless_memory_is_nearly_used_up() {
-    for (resident_bytes, is_kept) in [(12 << 20, true), (NEARLY_FULL_BYTES, false)] {
+fn stream_keeps_its_mark_through_a_long_copy_unless_memory_is_used_up() {
+    for (resident_bytes, is_kept) in [(NEARLY_FULL_BYTES, true), (LIMIT_BYTES, false)] {
         with_hosts(0, move |_, fabric| async move {
             let hosts = start_limited_hosts(&fabric).await;
             let (leader, _) = bootstrap_one_shard(&hosts).await;

@@ -13,6 +13,8 @@
 //! writes need. The reader then gets the shard's keys whole.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -33,7 +35,7 @@ mod written;
 const MARKS_PER_SHARD_MAX: usize = 8;
 /// How long a reader may be away.
 const AGE_MAX: Duration = Duration::from_secs(600);
-/// How long a mark may keep a state that slows writes down, or anything while memory is nearly used up.
+/// How long a mark may keep a state that slows writes down, or more notes than there is memory left for writes.
 const AGE_MAX_IF_SHORT: Duration = Duration::from_secs(20);
 /// The written keys since a mark may retain this much more than the shard holds, which is what a state would retain.
 const EXTRA_BYTES_MAX: u64 = 8 << 20;
@@ -60,7 +62,7 @@ pub struct KeptMark {
 #[derive(Debug)]
 enum Continuation {
     /// In the [`WriteJournal`] with this token. If that was dropped, they are unknown.
-    Journal(Arc<()>),
+    Journal(Arc<AtomicU64>),
     /// From this state.
     State(Box<ShardStateMachine>),
 }
@@ -87,7 +89,8 @@ pub struct ShardChanges {
 /// Notes what a replica writes, for as long as a kept mark needs that.
 #[derive(Debug)]
 pub(super) struct WriteJournal {
-    token: Arc<()>,
+    /// Tells the marks how many bytes `written` retains.
+    token: Arc<AtomicU64>,
     written: WrittenKeys,
 }
 
@@ -140,6 +143,7 @@ impl KeptMarks {
             return journal.take();
         }
         written.add(changes, state);
+        token.store(written.bytes, Relaxed);
         if state.seal().is_some() || state.bytes() + EXTRA_BYTES_MAX < written.bytes {
             self.keep_state(journal.take()?, state);
         }
@@ -163,7 +167,7 @@ impl KeptMarks {
     ) -> (Vec<KeptMark>, Vec<MarkContent>) {
         let mut kept = self.0.lock();
         let useless = take_useless(&mut kept, shard, mark);
-        let token = Arc::new(());
+        let token = Arc::<AtomicU64>::default();
         let capacity = journal.as_ref().map_or(0, |it| it.written.len());
         let mut written = None;
         for waiting in journal.take().map(|it| it.finish(&mut kept, state)).unwrap_or_default() {
@@ -238,11 +242,11 @@ impl KeptMarks {
         if kept.is_empty() {
             return (Vec::new(), Vec::new());
         }
-        let (are_states_costly, is_all_costly) = (headroom.slows_writes(), headroom.is_nearly_used_up());
+        let are_states_costly = headroom.slows_writes();
         let blamed = headroom.resident_bytes_to_blame();
         let is_expired = |it: &mut KeptMark| {
             let has_state = it.shard != ShardId::META && it.later_state().is_some();
-            let is_costly = is_all_costly || are_states_costly && has_state;
+            let is_costly = are_states_costly && has_state || !headroom.has_room_for(it.noted_bytes().max(1));
             let age_max = if is_costly { AGE_MAX_IF_SHORT } else { AGE_MAX };
             age_max < it.kept_at.elapsed() || Some(it.resident_bytes) <= blamed
         };
@@ -267,6 +271,11 @@ fn take_useless(kept: &mut Vec<KeptMark>, shard: ShardId, mark: Mark) -> (Vec<Ke
 }
 
 impl KeptMark {
+    fn noted_bytes(&self) -> u64 {
+        let open_bytes = if let Continuation::Journal(token) = &self.continuation { token.load(Relaxed) } else { 0 };
+        self.written_since.iter().map(|it| it.bytes).sum::<u64>() + open_bytes
+    }
+
     fn later_state(&self) -> Option<&ShardStateMachine> {
         if let Continuation::State(state) = &self.continuation { Some(state) } else { None }
     }

@@ -115,7 +115,7 @@ impl MemoryHeadroom {
         self.0.is_some_and(|memory| usable_bytes(memory) < memory.limit_bytes / SLOW_BELOW_DIVISOR)
     }
 
-    /// Whether the process is so near its limit that even a view that has cost little could use up the rest.
+    /// Whether the process is so near its limit that a clone must retain no more than writes need.
     pub(crate) fn is_nearly_used_up(self) -> bool {
         self.0.is_some_and(|memory| usable_bytes(memory) < memory.limit_bytes / BLAMED_GROWTH_DIVISOR)
     }
