@@ -20,6 +20,7 @@ FAULT_MIN_S = 20
 ALERT_WAIT_S = 300
 # Nodes load new certificates within ten seconds.
 CERTIFICATE_WAIT_S = 11
+PLACEMENT_WAIT_S = 180
 STORM_CONNECTIONS = 2_000
 
 
@@ -75,7 +76,7 @@ def grow_and_shrink(year: Year) -> None:
     site = year.first
     added = [join(year, zone, "node", "add") for zone in year.rng.sample(site.zones, 2)]
     ids = {site.node_id(it) for it in added}
-    await_true("the new nodes to get data", lambda: ids <= {it["node"] for shard in site.data_shards() for it in shard["replicas"]})
+    await_true("the new nodes to get data", lambda: ids <= {it for shard in site.data_shards() for it in shard["voters"]}, PLACEMENT_WAIT_S)
     year.shop.store_pages(50_000_000)
     year.diary.say(f"five nodes have {len(site.data_shards())} shards")
     for machine in added:
