@@ -14,14 +14,17 @@ ca, token_file, count, *addresses = sys.argv[1:]
 context = ssl.create_default_context(cafile=ca)
 request = f"AUTH web {Path(token_file).read_text().strip()}\r\nEXISTS shop:count:0\r\n".encode()
 writers: list[asyncio.StreamWriter] = []
+# This one process plays the whole fleet. With more handshakes at once, it would itself take longer than a node waits for one.
+logging_in = asyncio.Semaphore(500)
 
 
 async def visit(address: str) -> str:
     try:
-        reader, writer = await asyncio.open_connection(address, 7501, ssl=context)
-        writers.append(writer)
-        writer.write(request)
-        return repr(await reader.readline() + await reader.readline())
+        async with logging_in:
+            reader, writer = await asyncio.open_connection(address, 7501, ssl=context)
+            writers.append(writer)
+            writer.write(request)
+            return repr(await reader.readline() + await reader.readline())
     except OSError as error:
         return repr(error)
 
