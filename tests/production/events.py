@@ -175,8 +175,7 @@ def undone_flush(year: Year) -> None:
     instant = year.await_mark()
     # `--at` covers the whole of its second.
     time.sleep(1)
-    with year.shop.connect() as client:
-        client.ask("FLUSHALL")
+    assert year.shop.send([["FLUSHALL"]]) == ["OK"]
     year.await_mark()
     year.first.cli_for_a_cache("restore", "archive", "--at", instant, "--prefix", "", "--yes")
     year.shop.deploy(year.first)

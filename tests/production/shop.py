@@ -12,7 +12,7 @@ from typing import Any
 import install
 from catalog import APPS, prepare
 from machines import Machine
-from resp import LOGINS, Client, Login
+from resp import LOGINS, Client, Command, Login
 from sites import Site
 from testbed import Tool
 
@@ -20,6 +20,7 @@ HERE = Path(__file__).resolve().parent
 # A full cache has a little over two million of these.
 PAGE_BYTES = 200
 PIPELINE_BYTES = 200_000
+RECONNECT_S = 15
 
 
 def install_libraries() -> None:
@@ -36,10 +37,13 @@ class Shop(contextlib.ExitStack):
         self.environment = {"PATH": os.environ["PATH"], "NODE_PATH": f"{install.TOOLS}/node_modules"}
         self.python = [f"{install.TOOLS}/bin/python", "-P", f"{HERE}/clients.py", "settings.json"]
         self.running: dict[str, Tool] = {}
+        self.client: Client | None = None
+        self.callback(self.disconnect)
         self.pages, self.logs = itertools.count(), itertools.count(1)
 
     def point_at(self, site: Site) -> None:
         self.site = site
+        self.disconnect()
         settings = {"token": self.token, "ca": f"{site.certificates}/ca.pem", "names": site.names(), "records": "records"}
         (self.folder / "settings.json").write_text(json.dumps(settings | {it: site.balancer_port(it) for it in ("http", "redis", "memcached")}))
         LOGINS[site.balancer_port("redis")] = Login(site.token.read_text(), site.certificates)
@@ -79,31 +83,43 @@ class Shop(contextlib.ExitStack):
         lines = (line for file in (self.folder / "records").iterdir() for line in file.read_text().split("\n")[:-1])
         return sorted(map(json.loads, lines), key=lambda it: it["time"])
 
-    def connect(self) -> Client:
-        """As the administrator, through the balancer."""
-        return Client(self.site.balancer_port("redis"))
+    def send(self, commands: list[Command]) -> list[Any]:
+        """Sends commands that may run twice, as the administrator and through the balancer. A node may send its clients away."""
+        deadline = time.monotonic() + RECONNECT_S
+        while True:
+            try:
+                self.client = self.client or Client(self.site.balancer_port("redis"))
+                return self.client.pipeline(commands)
+            except OSError:
+                self.disconnect()
+                if time.monotonic() > deadline:
+                    raise
+                time.sleep(0.5)
+
+    def disconnect(self) -> None:
+        if self.client:
+            self.client.__exit__()
+        self.client = None
 
     def store_pages(self, total_bytes: int, page_bytes: int = PAGE_BYTES, bytes_per_s: float = 12e6) -> None:
         """Stores new pages at most at this rate. A cache that evicts must refuse none."""
         count, began = max(1, PIPELINE_BYTES // page_bytes), time.monotonic()
-        with self.connect() as client:
-            for sent_bytes in range(0, total_bytes, count * page_bytes):
-                time.sleep(max(0, began + sent_bytes / bytes_per_s - time.monotonic()))
-                keys = [f"page:{number}" for number in itertools.islice(self.pages, count)]
-                replies = set(client.pipeline([["SET", key, f"{key} ".ljust(page_bytes, "x")] for key in keys]))
-                assert replies == {"OK"}, f"the cache has refused pages of {page_bytes} bytes: {replies}"
+        for sent_bytes in range(0, total_bytes, count * page_bytes):
+            time.sleep(max(0, began + sent_bytes / bytes_per_s - time.monotonic()))
+            keys = [f"page:{number}" for number in itertools.islice(self.pages, count)]
+            replies = set(self.send([["SET", key, f"{key} ".ljust(page_bytes, "x")] for key in keys]))
+            assert replies == {"OK"}, f"the cache has refused pages of {page_bytes} bytes: {replies}"
 
     def statistic(self, name: str) -> int:
-        with self.connect() as client:
-            return int(next(line for line in client.ask("INFO").split() if line.startswith(f"{name}:")).partition(":")[2])
+        [info] = self.send([["INFO"]])
+        return int(next(line for line in info.split() if line.startswith(f"{name}:")).partition(":")[2])
 
     def fill(self, keys_min: int) -> int:
         """Stores pages until the cache has that many keys, and evicts. Returns how many it has."""
         for _ in range(50):
             evicted = self.statistic("evicted_keys")
             self.store_pages(100_000 * PAGE_BYTES)
-            with self.connect() as client:
-                keys: int = client.ask("DBSIZE")
+            keys: int = self.send([["DBSIZE"]])[0]
             if keys >= keys_min and self.statistic("evicted_keys") > evicted:
                 return keys
         raise AssertionError(f"after five million pages the cache has {keys} keys, where it should be full with {keys_min}")
