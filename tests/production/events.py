@@ -77,7 +77,7 @@ def grow_and_shrink(year: Year) -> None:
     added = [join(year, zone, "node", "add") for zone in year.rng.sample(site.zones, 2)]
     ids = {site.node_id(it) for it in added}
     await_true("the new nodes to get data", lambda: ids <= {it for shard in site.data_shards() for it in shard["voters"]}, PLACEMENT_WAIT_S)
-    year.shop.store_pages(50_000_000)
+    year.shop.store_pages(year.shop.new_pages(100_000))
     year.diary.say(f"five nodes have {len(site.data_shards())} shards")
     for machine in added:
         retire(year, machine, lambda: site.cli_for_a_cache("node", "remove", site.node_id(machine), "--yes", "--wait"))
@@ -150,7 +150,7 @@ def full_volume(year: Year) -> None:
     def fault(machine: Machine) -> Iterator[None]:
         with machine.full_volume():
             # More than the log's present file holds.
-            year.shop.store_pages(100_000_000, page_bytes=1_000)
+            year.shop.store_pages(year.shop.new_pages(100_000), page_bytes=1_000)
             yield
 
     suffer(year, fault, "WritesRefused")
@@ -164,8 +164,10 @@ def storm(year: Year) -> None:
 
 
 def changing_sizes(year: Year) -> None:
-    """Half of the cache turns into pages of 20 kB, and then into small ones again."""
-    year.shop.store_pages(300_000_000, page_bytes=20_000, bytes_per_s=15e6)
+    """Pages of 20 kB take a third of the cache, and then become small."""
+    pages = year.shop.new_pages(10_000)
+    year.shop.store_pages(pages, page_bytes=20_000)
+    year.shop.store_pages(pages)
     year.diary.say(f"the cache is full, with {year.shop.fill(KEYS_MIN)} keys")
 
 

@@ -19,7 +19,8 @@ from testbed import Tool
 HERE = Path(__file__).resolve().parent
 # A full cache has a little over two million of these.
 PAGE_BYTES = 200
-PIPELINE_BYTES = 200_000
+PIPELINE_BYTES = 400_000
+WRITTEN_BYTES_PER_S = 12e6
 RECONNECT_S = 15
 
 
@@ -39,7 +40,7 @@ class Shop(contextlib.ExitStack):
         self.running: dict[str, Tool] = {}
         self.client: Client | None = None
         self.callback(self.disconnect)
-        self.pages, self.logs = itertools.count(), itertools.count(1)
+        self.pages, self.logs = 0, itertools.count(1)
 
     def point_at(self, site: Site) -> None:
         self.site = site
@@ -101,12 +102,16 @@ class Shop(contextlib.ExitStack):
             self.client.__exit__()
         self.client = None
 
-    def store_pages(self, total_bytes: int, page_bytes: int = PAGE_BYTES, bytes_per_s: float = 12e6) -> None:
-        """Stores new pages at most at this rate. A cache that evicts must refuse none."""
-        count, began = max(1, PIPELINE_BYTES // page_bytes), time.monotonic()
-        for sent_bytes in range(0, total_bytes, count * page_bytes):
-            time.sleep(max(0, began + sent_bytes / bytes_per_s - time.monotonic()))
-            keys = [f"page:{number}" for number in itertools.islice(self.pages, count)]
+    def new_pages(self, count: int) -> range:
+        self.pages += count
+        return range(self.pages - count, self.pages)
+
+    def store_pages(self, pages: range, page_bytes: int = PAGE_BYTES) -> None:
+        """A cache that evicts must refuse none."""
+        count, began = PIPELINE_BYTES // page_bytes, time.monotonic()
+        for sent in range(0, len(pages), count):
+            time.sleep(max(0, began + sent * page_bytes / WRITTEN_BYTES_PER_S - time.monotonic()))
+            keys = [f"page:{number}" for number in pages[sent : sent + count]]
             replies = set(self.send([["SET", key, f"{key} ".ljust(page_bytes, "x")] for key in keys]))
             assert replies == {"OK"}, f"the cache has refused pages of {page_bytes} bytes: {replies}"
 
@@ -118,7 +123,7 @@ class Shop(contextlib.ExitStack):
         """Stores pages until the cache has that many keys, and evicts. Returns how many it has."""
         for _ in range(50):
             evicted = self.statistic("evicted_keys")
-            self.store_pages(100_000 * PAGE_BYTES)
+            self.store_pages(self.new_pages(100_000))
             keys: int = self.send([["DBSIZE"]])[0]
             if keys >= keys_min and self.statistic("evicted_keys") > evicted:
                 return keys
