@@ -184,8 +184,9 @@ def undone_flush(year: Year) -> None:
 
 
 def switch(year: Year, source: Site, standby: Site) -> None:
-    source.cli("stream", *year.to_standby(standby), "--cut-over")
-    year.shop.deploy(standby)
+    with year.backup_lock:
+        source.cli("stream", *year.to_standby(standby), "--cut-over")
+        year.shop.deploy(standby)
     year.jobs["standby"].expect_end(0, "")
     year.start_standby(standby, source)
 

@@ -50,6 +50,7 @@ class Year(contextlib.ExitStack):
         self.folder, self.previous, self.program, self.tools, self.speed = folder, previous, program, tools, speed
         self.rng, self.diary = random.Random(seed), Diary()
         self.jobs: dict[str, Tool] = {}
+        self.backup_lock = threading.Lock()
         self.hit_hosts: list[int] = []
 
     def set_up(self) -> None:
@@ -111,7 +112,9 @@ class Year(contextlib.ExitStack):
                     machine.start(machine.program)
 
     def back_up(self) -> None:
-        self.first.cli("backup", "--to", "backups", "--keep", "1d")
+        """The backups go with the applications."""
+        with self.backup_lock:
+            self.shop.site.cli("backup", "--to", "backups", "--keep", "1d")
 
     def start_job(self, name: str, site: Site, words: list[str], ready: str) -> None:
         log = site.folder / f"{name}-{time.strftime('%H%M%S')}.log"
