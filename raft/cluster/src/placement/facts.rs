@@ -27,6 +27,8 @@ pub struct PlacementFacts {
     pub(crate) free_bytes: BTreeMap<NodeId, u64>,
     /// Each node's `memory_max`, where it has one and that is known.
     pub(crate) memory_bytes_max: BTreeMap<NodeId, u64>,
+    /// Whether those limits include what a cache may borrow.
+    pub(crate) is_borrowing: bool,
     /// The nodes that can be reached, but have not told their memory yet.
     pub(crate) unreported: BTreeSet<NodeId>,
     /// The load of each node that can be reached, and runs release 0.4.

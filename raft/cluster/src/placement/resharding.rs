@@ -29,6 +29,8 @@ const MERGE_DIVISOR: u64 = 4;
 /// How full a node is when its shards are split, so that a part can go to a node that is emptier by the second number.
 const CROWDED_PERMILLE: u64 = 700;
 const EMPTIER_PERMILLE: u64 = 200;
+/// The same for a cache, whose limit includes all that it may borrow. It may have to evict from two thirds of that on.
+const CROWDED_CACHE_PERMILLE: u64 = 600;
 /// How much of a thread a shard takes when it is split, so that a half can go to a thread that is below the second
 /// number. Neighbours are merged only if together they are below that too.
 const BUSY_PERMILLE: u64 = 700;
@@ -180,7 +182,8 @@ impl<'a> ShardSizes<'a> {
         // A shard that is smaller than the difference stays for another reason, such as its zones.
         let is_too_large =
             full.min(1_000).saturating_sub(empty) <= self.facts.permille_of_memory(emptier, bytes)? + EVEN_PERMILLE;
-        (CROWDED_PERMILLE < full && empty + EMPTIER_PERMILLE <= full && is_too_large).then(|| {
+        let crowded_permille = if self.facts.is_borrowing { CROWDED_CACHE_PERMILLE } else { CROWDED_PERMILLE };
+        (crowded_permille < full && empty + EMPTIER_PERMILLE <= full && is_too_large).then(|| {
             let (full, empty) = (full / 10, empty / 10);
             format!("{crowded} is {full} % full and {emptier} {empty} %, and shard {id} is too large to move")
         })

@@ -389,6 +389,7 @@ impl StatusMonitor {
             degraded,
             free_bytes,
             memory_bytes_max,
+            is_borrowing: terms.is_borrowing,
             unreported,
             loads,
             slot_samples: BTreeMap::new(),

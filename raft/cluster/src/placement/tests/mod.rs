@@ -596,6 +596,20 @@ fn automatic_shards_let_three_nodes_grow_to_a_hundred_that_are_all_used() {
 }
 
 #[test]
+fn a_full_cache_that_can_borrow_little_spreads_to_a_new_node() {
+    for is_borrowing in [false, true] {
+        let mut cluster = PlacementTestCluster::with_auto_shards(3);
+        let (request, requested_by) =
+            (MembershipRequest::Add { addresses: node_addresses(4), zone: String::new() }, "test".into());
+        assert!(cluster.apply_decision(MembershipOperationStep::Begin { request, requested_by, history_max: 9 }));
+        cluster.join_new_node();
+        cluster.up.is_borrowing = is_borrowing;
+        cluster.settle_with(2 * GIB, 3 * GIB);
+        assert_eq!(cluster.bytes_of_fullest_node() < 2 * GIB, is_borrowing);
+    }
+}
+
+#[test]
 fn data_that_swings_around_a_threshold_changes_the_shards_at_most_twice() {
     // Around the sizes at which shards are split and merged, and the shares of memory at which they are.
     for (nodes, node_gib, around_gib) in [(3, 1_000, 16), (3, 1_000, 4), (6, 10, 7), (6, 10, 5), (4, 10, 7)] {
