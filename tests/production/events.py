@@ -63,13 +63,13 @@ def retire(year: Year, machine: Machine, command: Callable[[], object]) -> None:
     year.first.machines.remove(machine)
     year.prometheus.discover()
     machine.close()
+    year.first.await_healthy()
 
 
 def new_machines(year: Year) -> None:
     site = year.first
     for old in year.rng.sample(site.machines, len(site.machines)):
         retire(year, old, lambda: site.publish(join(year, old.zone, "node", "replace", site.node_id(old), "--with")))
-        site.await_healthy()
 
 
 def grow_and_shrink(year: Year) -> None:

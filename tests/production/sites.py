@@ -121,15 +121,16 @@ class Site(contextlib.ExitStack):
             assert "--allow-eviction" in done.stderr, f"steadfast {' '.join(map(str, words))} has failed: {done.stdout}{done.stderr}"
             self.cli(*words, "--allow-eviction")
 
-    def ask(self, *words: object) -> Any:
-        return json.loads(self.cli("-o", "json", *words))
+    def status(self) -> Any:
+        """The command prints it also if it exits with the code for an unhealthy cluster."""
+        return json.loads(self.try_cli("-o", "json", "cluster", "status").stdout)
 
     def await_healthy(self) -> None:
         self.cli("cluster", "wait", "--for", "healthy", "--timeout", f"{PATIENCE_S}s")
 
     def node_id(self, machine: Machine) -> int:
-        [found] = [it["id"] for it in self.ask("cluster", "status")["nodes"] if it["peer"] == machine.endpoint("peer")]
+        [found] = [it["id"] for it in self.status()["nodes"] if it["peer"] == machine.endpoint("peer")]
         return int(found)
 
     def data_shards(self) -> list[dict[str, Any]]:
-        return [it for it in self.ask("cluster", "status")["shards"] if it["slots"]]
+        return [it for it in self.status()["shards"] if it["slots"]]
