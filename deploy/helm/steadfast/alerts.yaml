@@ -132,7 +132,9 @@ groups:
           summary: "A scheduled backup, a stream or a standby has stopped. Run steadfast job list."
           runbook: docs/operate/runbooks.md#joboverdue
       - alert: BackupTooOld
-        expr: time() - max by (job) (steadfast_last_backup_timestamp_seconds) > 3 * 3600
+        expr: |
+          time() - max by (job) (steadfast_last_backup_timestamp_seconds) > 3 * 3600
+            unless max by (job) (steadfast_follow_lag_seconds) > 0
         labels: { severity: warning }
         annotations:
           summary: "No backup has been taken for three hours. Check the backup job, and run steadfast backup."
