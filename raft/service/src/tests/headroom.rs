@@ -279,13 +279,16 @@ fn commits_across_shards_are_slowed_as_other_writes() {
         let (leader, _) = bootstrap_one_shard(&hosts).await;
         sleep(Duration::from_secs(3)).await;
         let _view = replica(&hosts[leader]).read_applied_state().state.clone();
-        RESIDENT_BYTES.set(NEARLY_FULL_BYTES);
-        let (router, began) = (&hosts[leader].node.inner.router, Instant::now());
-        for number in 0..10 {
-            let put = put_command("key", number);
-            router.write_across_shards(&put, began + PATIENCE).await.expect("it is slowed, not refused");
+        for resident_bytes in [0, NEARLY_FULL_BYTES] {
+            RESIDENT_BYTES.set(resident_bytes);
+            let (router, began) = (&hosts[leader].node.inner.router, Instant::now());
+            for number in 0..10 {
+                let put = put_command("key", number);
+                router.write_across_shards(&put, began + PATIENCE).await.expect("it is slowed, not refused");
+            }
+            // See exceptions.toml: slowed-writes.
+            assert_eq!(Duration::from_millis(250) < began.elapsed(), 0 < resident_bytes, "{:?}", began.elapsed());
         }
-        assert!(Duration::from_millis(500) < began.elapsed(), "{:?}", began.elapsed());
     });
 }
 
