@@ -240,8 +240,13 @@ fn commands_that_ignore_an_idempotency_key_say_so() {
 
 #[test]
 fn commands_that_ignore_the_database_say_so() {
-    for (words, is_ignored) in [("--db 3 keys --big", true), ("--db 3 lock l -- true", false), ("--db 3 get k", false)]
-    {
+    for (words, is_ignored) in [
+        ("--db 3 lock l -- true", true),
+        ("--db 3 elect l v -- true", true),
+        ("--db 3 keys --big", true),
+        ("--db 0 lock l -- true", false),
+        ("--db 3 get k", false),
+    ] {
         // The empty token ends the command before it connects.
         let ended = Command::new(PROGRAM).env_clear().arg("--token-file=/dev/null").args(words.split(' ')).output();
         let said = String::from_utf8(ended.expect("it starts").stderr).expect("it is text");

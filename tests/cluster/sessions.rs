@@ -127,14 +127,6 @@ fn commands_under_a_lock_take_turns_and_stop_before_it_is_lost() {
 
 #[test]
 #[ignore = "slow"]
-fn command_under_a_lock_inherits_the_database() {
-    let cluster = ProcessCluster::bootstrap(STEADY);
-    assert_eq!(exit_code(spawn(&cluster, "--db 3 lock job", Some("$steadfast put k v"))), Some(0));
-    assert_eq!(["--db 3 get k", "get k"].map(|words| exit_code(spawn(&cluster, words, None))), [Some(0), Some(3)]);
-}
-
-#[test]
-#[ignore = "slow"]
 fn registered_key_lasts_as_long_as_its_command_and_watchers_see_why_it_ends() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
     let mut watch = piped_command(&cluster, "watch web/ -o json", None);

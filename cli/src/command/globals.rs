@@ -19,10 +19,8 @@ use crate::client::{Client, ENDPOINTS_DEFAULT};
 use crate::output::style::OutputFormat;
 
 pub(super) const ENDPOINTS_ENV: &str = "STEADFAST_ENDPOINTS";
-/// The environment variable in which `steadfast lock` passes its `--db` to its command.
-const DB_ENV: &str = "STEADFAST_DB";
 /// The environment variable in which `steadfast lock` passes the lock's name and fencing token to its command.
-const FENCE_ENV: &str = "STEADFAST_FENCE";
+pub(super) const FENCE_ENV: &str = "STEADFAST_FENCE";
 
 /// What was read from pipes, by their paths. A pipe gives its content once, but a command may build several clients.
 type PipeContents<T> = Mutex<BTreeMap<Vec<PathBuf>, T>>;
@@ -57,14 +55,7 @@ pub struct GlobalCliOptions {
     pub cert: Option<PathBuf>,
 
     /// Database of the keys, 0 to 15 [default: 0; an export has all]
-    #[arg(
-        long,
-        value_name = "N",
-        global = true,
-        env = DB_ENV,
-        hide_env_values = true,
-        value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES))
-    )]
+    #[arg(long, value_name = "N", global = true, value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
     pub db: Option<u8>,
 
     /// Write keys only while this grant of a lock holds
@@ -131,13 +122,6 @@ impl GlobalCliOptions {
         let files =
             files.into_iter().filter_map(|(name, path)| Some((name, std::path::absolute(path.as_ref()?).ok()?.into())));
         files.chain((self.endpoints != ENDPOINTS_DEFAULT).then(|| (ENDPOINTS_ENV, self.endpoints.join(",").into())))
-    }
-
-    /// Returns the environment variables for a command that runs under this grant of a lock.
-    pub(super) fn lock_variables(&self, fence: &Fence) -> Vec<(&'static str, String)> {
-        let mut variables = vec![(FENCE_ENV, fence.to_string())];
-        variables.extend(self.db.map(|db| (DB_ENV, db.to_string())));
-        variables
     }
 
     fn build_base_client(&self) -> Result<Client, CliError> {

@@ -161,6 +161,9 @@ impl CliCommand {
 
     fn warn_of_ignored_database(&self, db: Option<u8>) {
         let why = match (self, db) {
+            (Self::Lock(_) | Self::Elect(_), Some(1..)) => {
+                "all databases share the locks, and a command after -- needs a --db of its own"
+            }
             (Self::Role(users::RoleSubcommand::Set { .. }), Some(1..)) => "a role's prefixes hold in all databases",
             (Self::Keys(_), Some(_)) => "the keys of all databases are ranked together",
             _ => return,

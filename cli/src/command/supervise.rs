@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio::time::{sleep, timeout};
 
 use super::error::CliError;
-use super::globals::GlobalCliOptions;
+use super::globals::{FENCE_ENV, GlobalCliOptions};
 use super::stderr::print_stderr;
 use crate::api::session::Fence;
 use crate::client::lock::Lock;
@@ -156,7 +156,7 @@ impl SupervisedChild {
         let mut command = Command::new(&words[0]);
         command
             .args(&words[1..])
-            .envs(fence.map(|fence| globals.lock_variables(fence)).unwrap_or_default())
+            .envs(fence.map(|fence| (FENCE_ENV, fence.to_string())))
             .envs(globals.connection_variables());
         if has_own_group {
             command.process_group(0);

@@ -7,12 +7,11 @@ use super::settings::{SETTINGS, SettingSpec};
 const ENV_PREFIX: &str = "STEADFAST_";
 pub(super) const CONFIG_ENV: &str = "STEADFAST_CONFIG";
 /// Environment variables that are no settings of a node, but that other parts of the program read.
-const OTHER_VARIABLES: [&str; 6] = [
+const OTHER_VARIABLES: [&str; 5] = [
     crate::logging::LOG_FILTER_ENV,
     "STEADFAST_ENDPOINTS",
     steadfast_client::tls::CA_ENV,
     steadfast_client::tls::CERT_ENV,
-    "STEADFAST_DB",
     steadfast_sys::mutant::MUTANT_ENV_VAR,
 ];
 /// Maximum edit distance for a suggestion.
