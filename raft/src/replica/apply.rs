@@ -118,8 +118,7 @@ impl StateMachineAdapter {
             if let Some(responder) = responder {
                 responses.push((responder, replies));
             } else if self.replica.may_pause(&content.state)
-                && let Some(pause) =
-                    entry.and_then(|it| self.replica.headroom.pause_after(&content.state, it, indirect_bytes))
+                && let Some(pause) = entry.and_then(|it| self.replica.headroom.pause_after(it, indirect_bytes))
             {
                 interruption = Some(Interruption::Pause(pause));
                 break;

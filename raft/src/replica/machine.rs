@@ -227,7 +227,7 @@ impl SharedReplicaState {
     /// Returns how long to wait after proposing an entry, if memory is short.
     pub(super) fn write_pause(&self, entry: &TimestampedLogCommands) -> Option<Duration> {
         let content = self.headroom.is_limited().then(|| self.read_content()).filter(|it| self.may_pause(&it.state))?;
-        self.headroom.pause_after(&content.state, entry, retained_indirectly(&content.state, entry))
+        self.headroom.pause_after(entry, retained_indirectly(&content.state, entry))
     }
 
     /// Whether waiting frees memory: views, as of a snapshot, will end, or the node is making room.

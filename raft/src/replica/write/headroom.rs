@@ -43,8 +43,6 @@ const OVERDRAFT_PAUSE_PER_MIB: Duration = Duration::from_millis(250);
 const OVERDRAFT_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// What a command may copy besides its own bytes: a tree's leaf that a copy of the state shares.
 const COPIED_BYTES_PER_COMMAND: usize = 2 << 10;
-/// What a stream's journal notes of a key besides its bytes.
-const NOTED_BYTES_PER_COMMAND: usize = 128;
 /// Writes that add at most this much never wait for room in the process.
 const SMALL_WRITE_BYTES: u64 = limits::ENTRY_BYTES_MAX as u64;
 /// How often what a write adds may be in a node's memory at once: staged or tried, applied, and retained by a view.
@@ -165,22 +163,14 @@ impl MemoryHeadroom {
         SMALL_WRITE_BYTES < bytes && usable_bytes(memory) < bytes.min(memory.limit_bytes / UNKNOWN_WRITE_DIVISOR)
     }
 
-    /// Returns how long a shard must pause after an entry while views of its `state` retain old data. `indirect_bytes` is
+    /// Returns how long a shard must pause after an entry while copies of its state retain old data. `indirect_bytes` is
     /// from [`retained_indirectly`].
-    pub(crate) fn pause_after(
-        self,
-        state: &ShardStateMachine,
-        entry: &TimestampedLogCommands,
-        indirect_bytes: usize,
-    ) -> Option<Duration> {
+    pub(crate) fn pause_after(self, entry: &TimestampedLogCommands, indirect_bytes: usize) -> Option<Duration> {
         let memory = self.0?;
         let usable_bytes =
             Some(usable_bytes(memory)).filter(|usable| *usable < memory.limit_bytes / SLOW_BELOW_DIVISOR)?;
         let commands: usize = entry.commands.iter().filter_map(|it| Some(it.as_write_request()?.commands.len())).sum();
-        // A stream is a view for as long as it runs, but most of the time none beside which a write copies.
-        let is_only_noted = state.has_views() && !state.has_clones();
-        let bytes_per_command = if is_only_noted { NOTED_BYTES_PER_COMMAND } else { COPIED_BYTES_PER_COMMAND };
-        let retained_bytes = entry.encoded_len() + commands * bytes_per_command + indirect_bytes;
+        let retained_bytes = entry.encoded_len() + commands * COPIED_BYTES_PER_COMMAND + indirect_bytes;
         let pause = FILL_TIME.as_nanos() * retained_bytes as u128 / u128::from(usable_bytes.max(1));
         // A timer cannot wait less.
         let pause = (1_000_000 <= pause).then(|| Duration::from_nanos_u128(pause.min(PAUSE_MAX.as_nanos())))?;
@@ -234,7 +224,7 @@ mod tests {
             TimestampedLogCommands { stamp: Default::default(), expired_max: 0, eviction: None, commands: vec![] };
         let pause_ms = |resident: fn() -> u64, retained_bytes| {
             let headroom = MemoryHeadroom(Some(ProcessMemory::new(1_024 << 20, resident)));
-            headroom.pause_after(&ShardStateMachine::default(), &entry, retained_bytes).unwrap().as_millis()
+            headroom.pause_after(&entry, retained_bytes).unwrap().as_millis()
         };
         assert_eq!([pause_ms(|| 960 << 20, 4 << 20), pause_ms(|| 992 << 20, 4 << 20)], [250, 750]);
         assert_eq!([pause_ms(|| 2_000 << 20, 4 << 20), pause_ms(|| 992 << 20, 100)], [2_250, 250]);
