@@ -1,4 +1,4 @@
-"""The applications, on real libraries. They have the settings of "Connect an application", and otherwise the defaults.
+"""The applications, on real libraries. They have the timeouts and retries of "Connect an application", and otherwise the defaults.
 
   clients.py SETTINGS            runs all applications until SIGTERM
   clients.py SETTINGS ADDRESS    runs one client that stays with the node at this address
@@ -7,7 +7,7 @@
 
 Each appends lines of JSON to a file of its own in the folder `records`, with times in ns of the monotonic clock:
 the events of a history as `steadfast jepsen check` reads them, `wait` for a long time without success, `held` for a
-lock, and `wrong` for a value that nobody has written.
+lock, and `wrong` for a value that nobody has written or that has vanished.
 """
 
 import contextlib
@@ -38,6 +38,9 @@ OPTIONS: dict[str, Any] = {"username": USER, "password": TOKEN, "ssl": True, "ss
                            "socket_timeout": TIMEOUT_S, "retry": Retry(NoBackoff(), 0), "decode_responses": True}
 COUNTERS = [f"shop:count:{number}" for number in range(8)]
 ACCOUNTS = [f"shop:account:{number}" for number in range(6)]
+# Nobody reads these during the year, so only their namespace keeps them from being evicted.
+RECEIPTS = {f"shop:receipt:{number}": str(number) for number in range(10_000)}
+REFUSALS = ("NOTAPPLIED", "LOADING", "CLUSTERDOWN")
 ERRORS = (OSError, HTTPException, redis.RedisError, redis.exceptions.RedisClusterException, pymemcache.MemcacheError)
 
 stopped = threading.Event()
@@ -57,7 +60,8 @@ def was_refused(error: Exception) -> bool:
     """By the table of "Retries" in the manual. In doubt, the outcome is unknown."""
     if isinstance(error, redis.WatchError):
         return "Watched variable changed" in str(error)
-    return isinstance(error, RefusedError | redis.ReadOnlyError | redis.exceptions.TryAgainError | redis.OutOfMemoryError) or " connecting to " in str(error)
+    is_refusal = isinstance(error, RefusedError | redis.ReadOnlyError | redis.exceptions.TryAgainError | redis.OutOfMemoryError)
+    return is_refusal or str(error).startswith(REFUSALS) or " connecting to " in str(error)
 
 
 @contextlib.contextmanager
@@ -185,12 +189,8 @@ def transfer(name: str, client: Any) -> None:
             transaction.multi()
             for number, value in values.items():
                 transaction.set(ACCOUNTS[number], value)
-            try:
-                with operation("transfer", "bank", value=by, accounts=[account(it, values[it], replaces=before[it]["by"]) for it in pair]):
-                    transaction.execute()
-            except redis.WatchError as error:
-                if not was_refused(error):
-                    raise
+            with operation("transfer", "bank", value=by, accounts=[account(it, values[it], replaces=before[it]["by"]) for it in pair]):
+                transaction.execute()
 
     repeat(name, 0.2, step, ["bank"])
 
@@ -202,8 +202,11 @@ def hold_locks(name: str, client: Any) -> None:
             since = time.monotonic_ns()
             stopped.wait(0.1)
             record(held=key, since=since, until=min(time.monotonic_ns(), asked + LOCK_TTL_S * 10**9))
-            with contextlib.suppress(redis.exceptions.LockNotOwnedError):
+            try:
                 lock.release()
+            except redis.exceptions.LockNotOwnedError:
+                if time.monotonic_ns() - asked < (LOCK_TTL_S - 1) * 1e9:
+                    record(wrong=f"{key} has vanished before its time")
 
     repeat(name, 0.1, step, ["shop:lock"])
 
@@ -225,7 +228,7 @@ def use_cache(name: str, client: Any) -> None:
 
 def open_shop() -> None:
     client, by = plain(), next(numbers)
-    client.mset(dict.fromkeys(COUNTERS, 0))
+    client.mset(dict.fromkeys(COUNTERS, 0) | RECEIPTS)
     with operation("transfer", "bank", value=by, accounts=[account(it, f"100 {by}", replaces=0) for it in range(len(ACCOUNTS))]):
         client.mset(dict.fromkeys(ACCOUNTS, f"100 {by}"))
 
@@ -233,6 +236,10 @@ def open_shop() -> None:
 def read_shop() -> None:
     client = plain()
     read_bank(client)
+    if client.mget(RECEIPTS) != list(RECEIPTS.values()):
+        record(wrong="receipts are missing or have changed")
+    if not client.lock("shop:lock", timeout=1).acquire(blocking_timeout=2 * LOCK_TTL_S):
+        record(wrong="the lock is stuck")
     for key in COUNTERS:
         with operation("count", key) as answer:
             answer["value"] = int(client.get(key) or 0)

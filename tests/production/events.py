@@ -14,13 +14,16 @@ from sites import PATIENCE_S, Site, await_true
 from year import Year
 
 KEYS_MIN = 2_000_000
-# Several times what any client may wait.
+# A cache that has lived through snapshots and changes of size borrows less.
+AGED_KEYS_MIN = 1_800_000
+# Longer than any client may wait.
 FAULT_MIN_S = 20
 # The longest `for` of the faults' alerts, with a window and a scrape to spare.
 ALERT_WAIT_S = 300
 # Nodes load new certificates within ten seconds.
 CERTIFICATE_WAIT_S = 11
-PLACEMENT_WAIT_S = 180
+# A full cache evicts to make room for the restore itself.
+RESTORED_SHARE_MIN = 0.9
 STORM_CONNECTIONS = 2_000
 
 
@@ -39,7 +42,7 @@ def upgrade(year: Year) -> None:
         job.kill()
     year.start_archive(ready="")
     year.start_standby(year.first, year.second, ready="")
-    year.diary.say(f"the cache is full, with {year.shop.fill(KEYS_MIN)} keys")
+    year.diary.say(f"the cache is full, with {year.shop.fill(KEYS_MIN if year.program != year.previous else 1)} keys")
 
 
 def join(year: Year, zone: str, *command: object) -> Machine:
@@ -57,7 +60,11 @@ def retire(year: Year, machine: Machine, command: Callable[[], object]) -> None:
     """Runs a command that removes this machine's node, which then exits by itself."""
     with year.unhealthy(machine):
         machine.may_end = True
-        command()
+        try:
+            command()
+        except Exception:
+            machine.may_end = False
+            raise
         assert machine.process and machine.process.wait(60) == 0, f"the removed node of {machine} has failed"
         year.shop.stop(machine.address)
     year.first.machines.remove(machine)
@@ -76,7 +83,7 @@ def grow_and_shrink(year: Year) -> None:
     site = year.first
     added = [join(year, zone, "node", "add") for zone in year.rng.sample(site.zones, 2)]
     ids = {site.node_id(it) for it in added}
-    await_true("the new nodes to get data", lambda: ids <= {it for shard in site.data_shards() for it in shard["voters"]}, PLACEMENT_WAIT_S)
+    await_true("the new nodes to get data", lambda: ids <= {it for shard in site.data_shards() for it in shard["voters"]})
     year.shop.store_pages(year.shop.new_pages(100_000))
     year.diary.say(f"five nodes have {len(site.data_shards())} shards")
     for machine in added:
@@ -123,12 +130,13 @@ def await_alerts(year: Year, machine: Machine, *alerts: str) -> None:
             year.diary.fail(str(error))
 
 
-def suffer(year: Year, fault: Callable[[Machine], contextlib.AbstractContextManager[None]], alert: str) -> None:
+def suffer(year: Year, fault: Callable[[Machine], contextlib.AbstractContextManager[None]], alert: str, hangs: bool = True) -> None:
     """The fault hits a leader of data, and lasts until someone is alerted."""
     site = year.first
     leader = year.rng.choice(site.data_shards())["leader"]
     [machine] = [it for it in site.machines if site.node_id(it) == leader]
-    with year.unhealthy(machine), fault(machine):
+    await_true(f"an earlier {alert} to end", lambda: not year.prometheus.is_firing(alert, machine))
+    with year.unhealthy(machine, hangs=hangs), fault(machine):
         time.sleep(FAULT_MIN_S)
         await_alerts(year, machine, alert)
 
@@ -153,7 +161,7 @@ def full_volume(year: Year) -> None:
             year.shop.store_pages(year.shop.new_pages(100_000), page_bytes=1_000)
             yield
 
-    suffer(year, fault, "WritesRefused")
+    suffer(year, fault, "WritesRefused", hangs=False)
 
 
 def storm(year: Year) -> None:
@@ -168,18 +176,20 @@ def changing_sizes(year: Year) -> None:
     pages = year.shop.new_pages(10_000)
     year.shop.store_pages(pages, page_bytes=20_000)
     year.shop.store_pages(pages)
-    year.diary.say(f"the cache is full, with {year.shop.fill(KEYS_MIN)} keys")
+    year.diary.say(f"the cache is full, with {year.shop.fill(AGED_KEYS_MIN)} keys")
 
 
 def undone_flush(year: Year) -> None:
     """The flush comes at night. What is written between the last mark and a flush cannot come back."""
     year.shop.stop()
-    instant = year.await_mark()
+    instant, keys = year.await_mark(), year.shop.count_keys()
     # `--at` covers the whole of its second.
     time.sleep(1)
     assert year.shop.send([["FLUSHALL"]]) == ["OK"]
     year.await_mark()
     year.first.cli_for_a_cache("restore", "archive", "--at", instant, "--prefix", "", "--yes")
+    restored = year.shop.count_keys()
+    (year.diary.say if restored > RESTORED_SHARE_MIN * keys else year.diary.fail)(f"of {keys} keys, {restored} are back")
     year.shop.deploy(year.first)
 
 

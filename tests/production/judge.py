@@ -12,8 +12,10 @@ Records = list[dict[str, Any]]
 
 WAIT_MAX_S = 5
 # A library may be with a node that hangs. It then waits out its own timeout, and may try that node once more.
-WAIT_BESIDE_AN_OUTAGE_MAX_S = 15
+WAIT_BESIDE_A_HANG_MAX_S = 15
 LOCKS_MIN = JOBS_MIN = 100
+# The jobs that are in the queue or with a worker when the applications stop may run late.
+LATE_JOBS_MAX = 10
 
 
 def select(records: Records, kind: str) -> Records:
@@ -30,18 +32,17 @@ def longest_outside(since: int, until: int, outages: list[tuple[int, int]]) -> i
 
 def judge_waits(diary: Diary, records: Records) -> None:
     """A client that stays with one node is named by its address. It is excused while that node is not healthy."""
-    all_outages = [it for outages in diary.outages.values() for it in outages]
-    longest_s = {WAIT_MAX_S: 0.0, WAIT_BESIDE_AN_OUTAGE_MAX_S: 0.0}
+    longest_s = {WAIT_MAX_S: 0.0, WAIT_BESIDE_A_HANG_MAX_S: 0.0}
     for wait in select(records, "wait"):
         name, since, until = wait["wait"], wait["since"], wait["time"]
         waited_s = longest_outside(since, until, diary.outages.get(name, [])) / 1e9
-        may_be_with_it = not name[0].isdigit() and any(start < until and since < end for start, end in all_outages)
-        bound_s = WAIT_BESIDE_AN_OUTAGE_MAX_S if may_be_with_it else WAIT_MAX_S
+        may_be_with_it = not name[0].isdigit() and any(start < until and since < end for start, end in diary.hangs)
+        bound_s = WAIT_BESIDE_A_HANG_MAX_S if may_be_with_it else WAIT_MAX_S
         longest_s[bound_s] = max(longest_s[bound_s], waited_s)
         if waited_s >= bound_s:
             event = next((it for it, start, end, _ in diary.events if start < until and since < end), "no event")
             diary.fail(f"the client {name} has waited {waited_s:.1f} s from {(since - diary.began) / 1e9:.0f} s on, during {event}; its last error: {wait['error']}")
-    diary.say("the longest wait above a second: {:.1f} s at a healthy node, and {:.1f} s for a library beside an outage".format(*longest_s.values()))
+    diary.say("the longest wait above a second: {:.1f} s at a healthy node, and {:.1f} s for a library beside a node that hangs".format(*longest_s.values()))
 
 
 def judge_locks(diary: Diary, records: Records) -> None:
@@ -60,8 +61,10 @@ def judge_jobs(diary: Diary, records: Records) -> None:
     doubled = sum(it["time"] > ended.get(it["ran"], it["time"]) for it in select(records, "ran"))
     repeated = sum(runs > 1 for runs in Counter(it["ran"] for it in select(records, "ran")).values())
     accepted, missing = len(select(records, "accepted")), len(missing_jobs(records))
-    (diary.fail if missing or doubled or accepted < JOBS_MIN else diary.say)(
-        f"of {accepted} accepted jobs, {missing} never ran and {repeated} ran again, {doubled} of them after their end was acknowledged")
+    began = {it["ran"]: it["time"] for it in reversed(select(records, "ran"))}
+    late = sum(began.get(it["accepted"], 0) - it["time"] > WAIT_BESIDE_A_HANG_MAX_S * 1e9 for it in select(records, "accepted"))
+    (diary.fail if missing or doubled or late > LATE_JOBS_MAX or accepted < JOBS_MIN else diary.say)(
+        f"of {accepted} accepted jobs, {missing} never ran, {late} ran late and {repeated} ran again, {doubled} of them after their end was acknowledged")
 
 
 def judge(diary: Diary, records: Records, folder: Path, harness: Path, options: dict[str, object]) -> bool:

@@ -12,7 +12,7 @@ from typing import Any
 import install
 from catalog import APPS, prepare
 from machines import Machine
-from resp import LOGINS, Client, Command, Login
+from resp import LOGINS, Client, Command, Login, Refusal, RefusedError
 from sites import Site
 from testbed import Tool
 
@@ -22,6 +22,7 @@ PAGE_BYTES = 200
 PIPELINE_BYTES = 400_000
 WRITTEN_BYTES_PER_S = 12e6
 RECONNECT_S = 15
+PASSING_ERRORS = ("TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "UNKNOWN")
 
 
 def install_libraries() -> None:
@@ -89,8 +90,11 @@ class Shop(contextlib.ExitStack):
         deadline = time.monotonic() + RECONNECT_S
         while True:
             try:
-                self.client = self.client or Client(self.site.balancer_port("redis"))
-                return self.client.pipeline(commands)
+                self.client = self.client or Client(self.site.balancer_port("redis"), RECONNECT_S)
+                replies = self.client.pipeline(commands)
+                if failed := [it for it in replies if isinstance(it, Refusal) and it.startswith(PASSING_ERRORS)]:
+                    raise RefusedError(failed[0])
+                return replies
             except OSError:
                 self.disconnect()
                 if time.monotonic() > deadline:
@@ -115,6 +119,9 @@ class Shop(contextlib.ExitStack):
             replies = set(self.send([["SET", key, f"{key} ".ljust(page_bytes, "x")] for key in keys]))
             assert replies == {"OK"}, f"the cache has refused pages of {page_bytes} bytes: {replies}"
 
+    def count_keys(self) -> int:
+        return int(self.send([["DBSIZE"]])[0])
+
     def statistic(self, name: str) -> int:
         [info] = self.send([["INFO"]])
         return int(next(line for line in info.split() if line.startswith(f"{name}:")).partition(":")[2])
@@ -124,7 +131,7 @@ class Shop(contextlib.ExitStack):
         for _ in range(50):
             evicted = self.statistic("evicted_keys")
             self.store_pages(self.new_pages(100_000))
-            keys: int = self.send([["DBSIZE"]])[0]
+            keys = self.count_keys()
             if keys >= keys_min and self.statistic("evicted_keys") > evicted:
                 return keys
         raise AssertionError(f"after five million pages the cache has {keys} keys, where it should be full with {keys_min}")

@@ -123,7 +123,9 @@ class Site(contextlib.ExitStack):
 
     def status(self) -> Any:
         """The command prints it also if it exits with the code for an unhealthy cluster."""
-        return json.loads(self.try_cli("-o", "json", "cluster", "status").stdout)
+        done = self.try_cli("-o", "json", "cluster", "status")
+        assert '"nodes"' in done.stdout, done.stdout + done.stderr
+        return json.loads(done.stdout)
 
     def await_healthy(self) -> None:
         self.cli("cluster", "wait", "--for", "healthy", "--timeout", f"{PATIENCE_S}s")

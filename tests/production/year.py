@@ -32,6 +32,8 @@ class Diary:
     events: list[tuple[str, int, int, list[int]]] = field(default_factory=list)
     # The times at which the node at each address was not healthy.
     outages: dict[str, list[tuple[int, int]]] = field(default_factory=lambda: defaultdict(list))
+    # Those among them at which a node kept its connections open without answering.
+    hangs: list[tuple[int, int]] = field(default_factory=list)
     memory: list[dict[str, int]] = field(default_factory=list)
 
     def say(self, text: str) -> None:
@@ -143,7 +145,7 @@ class Year(contextlib.ExitStack):
         return newest().isoformat()
 
     @contextlib.contextmanager
-    def unhealthy(self, *machines: Machine) -> Iterator[None]:
+    def unhealthy(self, *machines: Machine, hangs: bool = False) -> Iterator[None]:
         """The clients of these machines may wait during the block, and until their nodes are ready again or gone."""
         since = time.monotonic_ns()
         self.hit_hosts += [it.host for it in machines]
@@ -153,3 +155,5 @@ class Year(contextlib.ExitStack):
         finally:
             for machine in machines:
                 self.diary.outages[machine.address].append((since, time.monotonic_ns()))
+            if hangs:
+                self.diary.hangs.append((since, time.monotonic_ns()))
