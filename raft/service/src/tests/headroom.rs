@@ -279,15 +279,15 @@ fn commits_across_shards_are_slowed_as_other_writes() {
         let (leader, _) = bootstrap_one_shard(&hosts).await;
         sleep(Duration::from_secs(3)).await;
         let _view = replica(&hosts[leader]).read_applied_state().state.clone();
-        for resident_bytes in [0, NEARLY_FULL_BYTES] {
+        // A commit prepares during the pause after the last, so only a pause that is longer than a commit shows.
+        for resident_bytes in [0, NEARLY_FULL_BYTES + (48 << 10)] {
             RESIDENT_BYTES.set(resident_bytes);
             let (router, began) = (&hosts[leader].node.inner.router, Instant::now());
             for number in 0..10 {
                 let put = put_command("key", number);
                 router.write_across_shards(&put, began + PATIENCE).await.expect("it is slowed, not refused");
             }
-            // See exceptions.toml: slowed-writes.
-            assert_eq!(Duration::from_millis(250) < began.elapsed(), 0 < resident_bytes, "{:?}", began.elapsed());
+            assert_eq!(Duration::from_millis(500) < began.elapsed(), 0 < resident_bytes, "{:?}", began.elapsed());
         }
     });
 }
