@@ -205,6 +205,7 @@ impl StatusMonitor {
         self.peer_reports.record_report(node, exchange);
         self.ctx.work.record_peer_reports(node, exchange.work.as_ref().map_or(&[], |it| &it.reports));
         self.leaders.record_peer_status(node, exchange.eligibility, &exchange.transfers);
+        self.leaders.record_peer_replicas(node, &exchange.replicas);
         self.leaders
             .record_peer_links(node, exchange.hazards.iter().flat_map(|it| &it.connected_peers).copied().collect());
         self.leaders.record_arrivals(node, exchange.arrivals.clone().unwrap_or_default());

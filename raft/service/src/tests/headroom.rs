@@ -219,6 +219,28 @@ fn replica_is_slowed_only_while_it_has_a_view_and_little_memory() {
 }
 
 #[test]
+fn leader_hands_over_to_a_follower_that_has_applied_its_log() {
+    for step in [1, 2] {
+        with_hosts(0, move |_, fabric| async move {
+            RESIDENT_BYTES.set(0);
+            let hosts = start_limited_hosts(&fabric).await;
+            let (leader, _) = bootstrap_one_shard(&hosts).await;
+            sleep(Duration::from_secs(10)).await;
+            let (slow, quick) = (&hosts[(leader + step) % 3], &hosts[(leader + 3 - step) % 3]);
+            let _view = replica(slow).read_applied_state().state.clone();
+            RESIDENT_BYTES.set(15 << 20);
+            for number in 0..400 {
+                hosts[leader].put(number).await.expect("the slow follower still stores it");
+            }
+            sleep(Duration::from_secs(3)).await;
+            hosts[leader].node.inner.leaders.hand_over_all(Instant::now() + PATIENCE).await;
+            quick.put(0).await.expect("its leader has nothing to catch up on");
+            assert!(!replica(slow).is_leader());
+        });
+    }
+}
+
+#[test]
 fn large_write_waits_for_room_in_the_process_and_small_ones_go_on() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_hosts_with_data_limit(&fabric).await;

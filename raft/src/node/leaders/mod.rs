@@ -25,7 +25,9 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ShardId};
 use steadfast_codec::{CollectMap, Feature, limits};
-use steadfast_io::transport::exchange::{LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals};
+use steadfast_io::transport::exchange::{
+    LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals, ReplicaReport,
+};
 use steadfast_io::transport::peer::PeerHandle;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::NodePhase;
@@ -54,6 +56,8 @@ mod tests;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a failed handover of leadership is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How many entries a peer's replica may have yet to apply when its report arrives, and still be asked to lead.
+const UNAPPLIED_ENTRIES_MAX: u64 = 256;
 
 /// Decides which shards this node should lead, and moves leadership.
 pub struct LeaderBalancer {
@@ -72,6 +76,8 @@ struct LeaderBalancerState {
     eligibility: BTreeMap<NodeId, LeaderEligibility>,
     /// The peers to which each peer is connected, as it last reported.
     links: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// The groups of which each peer had applied far less than this node, when it last reported.
+    unapplied: BTreeMap<NodeId, BTreeSet<GroupId>>,
     transfers: RecentLeaderTransfers,
     /// The term in which this node leads each group, and when that was first seen.
     leading_since: BTreeMap<GroupId, (LeaderTerm, Instant)>,
@@ -112,6 +118,18 @@ impl LeaderBalancer {
         let mut known = self.state.lock();
         known.eligibility.insert(node, standing);
         known.transfers.merge_from_peer(moves, Instant::now());
+    }
+
+    /// A leader knows only what its followers have stored. One that has yet to apply much, as after a snapshot, would
+    /// answer nothing meanwhile if it led.
+    pub fn record_peer_replicas(&self, node: NodeId, replicas: &[ReplicaReport]) {
+        let applied = replicas.iter().filter_map(|it| Some((it.group, it.applied?))).collect_map();
+        let is_far_behind = |own: &&Shard| {
+            let own_index = own.watch_progress().borrow().position.map_or(0, |it| it.index);
+            applied.get(&own.group()).copied().unwrap_or(0).saturating_add(UNAPPLIED_ENTRIES_MAX) < own_index
+        };
+        let groups = self.replicas.all().iter().filter(is_far_behind).map(Shard::group).collect();
+        self.state.lock().unapplied.insert(node, groups);
     }
 
     pub fn record_peer_links(&self, node: NodeId, its_peers: BTreeSet<NodeId>) {
@@ -157,6 +175,7 @@ impl LeaderBalancer {
         let (table, connected) = (self.ctx.routing_table(), self.connected_peers());
         let (map, mut known) = (table.cluster_map(), self.state.lock());
         known.links.retain(|node, _| connected.contains(node));
+        known.unapplied.retain(|node, _| map.nodes().contains_key(node));
         let others =
             map.nodes().iter().filter(|(node, it)| **node != self.ctx.node_id() && it.phase != NodePhase::Joining);
         let is_broken = map.release().has(Feature::LinkReports)
@@ -363,7 +382,7 @@ impl LeaderBalancer {
         let term = leadership.map(|it| it.term).unwrap_or_default();
         let leader_view = here.and_then(|shard| {
             let since = known.time_as_leader(group, term, now);
-            local_leader_view(&shard, since)
+            local_leader_view(&shard, since, &known.unapplied)
         });
         LeaderBalancerShardInput {
             shard: group.shard,
@@ -377,14 +396,21 @@ impl LeaderBalancer {
 }
 
 /// Returns what the local replica knows of its shard and followers, if it leads.
-fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<Leadership> {
+fn local_leader_view(
+    shard: &Shard,
+    leading_for: Duration,
+    unapplied: &BTreeMap<NodeId, BTreeSet<GroupId>>,
+) -> Option<Leadership> {
     let followers = shard.followers().filter(|_| shard.is_leader())?;
     let able = followers.iter().filter(|it| it.is_voter && shard.is_follower_responsive(it));
+    let has_applied = |node: NodeId| unapplied.get(&node).is_none_or(|groups| !groups.contains(&shard.group()));
     Some(Leadership {
         leading_for,
         joint: 1 < shard.voter_sets().len(),
         commit_time: shard.commit_time(),
-        followers: able.map(|it| (it.replica.node(), shard.can_take_over_quickly(it))).collect_map(),
+        followers: able
+            .map(|it| (it.replica.node(), shard.can_take_over_quickly(it) && has_applied(it.replica.node())))
+            .collect_map(),
     })
 }
 
