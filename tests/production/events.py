@@ -81,6 +81,8 @@ def new_machines(year: Year) -> None:
 
 def grow_and_shrink(year: Year) -> None:
     site = year.first
+    # Only a cache that is full needs new nodes.
+    year.shop.fill(AGED_KEYS_MIN)
     added = [join(year, zone, "node", "add") for zone in year.rng.sample(site.zones, 2)]
     ids = {site.node_id(it) for it in added}
     await_true("the new nodes to get data", lambda: ids <= {it for shard in site.data_shards() for it in shard["voters"]})
