@@ -14,7 +14,7 @@ from sites import PATIENCE_S, Site, await_true
 from year import Year
 
 KEYS_MIN = 2_000_000
-# A cache that has lived through snapshots and changes of size borrows less.
+# A cache that has lived through snapshots and changes of size borrows less. See exceptions.toml: keys-of-an-aged-cache.
 AGED_KEYS_MIN = 1_800_000
 # Longer than any client may wait.
 FAULT_MIN_S = 20
@@ -22,8 +22,8 @@ FAULT_MIN_S = 20
 ALERT_WAIT_S = 300
 # Nodes load new certificates within ten seconds.
 CERTIFICATE_WAIT_S = 11
-# A full cache evicts to make room for the restore itself.
-RESTORED_SHARE_MIN = 0.9
+# Keys expire meanwhile, and a full cache goes on evicting.
+RESTORED_SHARE_MIN = 0.99
 STORM_CONNECTIONS = 2_000
 
 

@@ -12,9 +12,11 @@ Records = list[dict[str, Any]]
 
 WAIT_MAX_S = 5
 # A library may be with a node that hangs. It then waits out its own timeout, and may try that node once more.
+# See exceptions.toml: library-beside-a-hang.
 WAIT_BESIDE_A_HANG_MAX_S = 15
 LOCKS_MIN = JOBS_MIN = 100
 # The jobs that are in the queue or with a worker when the applications stop may run late.
+# See exceptions.toml: late-jobs-of-a-year.
 LATE_JOBS_MAX = 10
 
 

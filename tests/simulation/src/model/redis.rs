@@ -181,6 +181,7 @@ impl Translator<'_> {
         // `$` stands for the last entry at an earlier instant. After a wait, keys that fail the call do not count.
         if call.xinfo_calls_for_dollar_ids().is_empty() {
             // A pop ends at one key, but a read may return any of its streams.
+            // See exceptions.toml: streams-of-a-woken-read.
             let mut parts: Vec<Vec<&Bytes>> = Vec::new();
             for awaited in &wait.keys {
                 if call.name().starts_with('X') {

@@ -53,6 +53,7 @@ pub(super) struct Translator<'a> {
     /// The keys that have ever been ephemeral.
     ephemeral: Footprint,
     /// The operations that say whether an export has a key.
+    // See exceptions.toml: export-of-a-once-ephemeral-key.
     pub(super) exported: Vec<usize>,
 
     // Of the exchange at hand.
