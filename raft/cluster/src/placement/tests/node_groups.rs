@@ -175,3 +175,20 @@ fn only_nodes_that_have_the_port_form_groups() {
         assert_eq!(next_node_groups(&cluster.map, &serving, &BTreeMap::new(), true, || true), None);
     }
 }
+
+#[test]
+fn a_master_that_leaves_sends_its_clients_to_a_node_that_stays_while_it_still_runs() {
+    let mut cluster = PlacementTestCluster::new(3, 1);
+    let node = cluster.settle_and_regroup().groups[0].nodes[0];
+    let addresses = node_addresses(4);
+    cluster.plan_and_begin(MembershipRequest::Replace { node, addresses, zone: String::new() }).unwrap();
+    cluster.join_new_node();
+    let leaving = cluster.regroup();
+    assert_ne!(leaving.groups[0].nodes[0], node);
+    assert_eq!((&leaving.redirecting[..], leaving.regroupings), (&[node][..], 1));
+    assert_eq!(cluster.regroup(), leaving);
+    cluster.run_until_stable();
+    cluster.up.reachable.remove(&node);
+    let left = cluster.regroup();
+    assert_eq!((left.groups[0].nodes[0], left.redirecting.len()), (leaving.groups[0].nodes[0], 0));
+}
