@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   a master stops serving     another node of its group takes its place
+//!   a master begins to leave   likewise, and it redirects its clients while it still runs
 //!   a node comes or goes       it joins the smallest group, or leaves its own
 //!   ... and replicas rest      the slots are divided anew, if the number of groups changes or much is gained
 //! ```
@@ -51,8 +52,12 @@ pub(crate) fn next_node_groups(
     planner.update_members(&mut next.groups);
     next.is_matched &= next.groups == recorded.groups;
     for (group, before) in next.groups.iter_mut().zip(&recorded.groups) {
-        if !group.nodes.contains(&before.nodes[0]) || !serving.contains(&before.nodes[0]) {
+        let master = before.nodes[0];
+        if !group.nodes.contains(&master) || !serving.contains(&master) {
             planner.choose_master(group);
+        } else if planner.must_hand_over(group) {
+            planner.choose_master(group);
+            next.redirecting.push(master);
         }
     }
     let is_urgent = next.groups.iter().any(|it| it.nodes.is_empty()) || next.groups.is_empty() && planner.count() == 1;
@@ -169,6 +174,14 @@ impl GroupPlanner<'_> {
             largest.nodes.pop();
             self.fill(groups);
         }
+    }
+
+    /// Whether a group's master is leaving, and a node that stays can take its place. Some clients read the map only after
+    /// an error. Once the master has gone, every other node that they know may have gone before it.
+    fn must_hand_over(&self, group: &NodeGroup) -> bool {
+        let phase = |node: &NodeId| self.map.nodes()[node].phase;
+        matches!(phase(&group.nodes[0]), NodePhase::Leaving { .. })
+            && group.nodes.iter().any(|node| phase(node) == NodePhase::Active && self.serving.contains(node))
     }
 
     /// Puts the best of a group's serving nodes first. Sentinel's clients draw the leaders to their master too.
