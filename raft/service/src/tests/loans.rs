@@ -11,9 +11,9 @@ use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_sys::memory::ProcessMemory;
 use tokio::time::{Instant, sleep};
 
-use super::cross_shard::parse;
+use super::cross_shard::{call, parse};
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy, put};
-use super::{PATIENCE, SimHost, SimHostOptions, SimNetwork, start_fresh_host, with_hosts};
+use super::{PATIENCE, SHARD, SimHost, SimHostOptions, SimNetwork, bootstrap_one_shard, start_fresh_host, with_hosts};
 use crate::admin::backup::BackupKind;
 use crate::admin::follow::FollowRequest;
 
@@ -23,19 +23,33 @@ const LENDABLE_BYTES: u64 = 2 * MIB;
 /// The process aims at 11 MiB, and has nothing left for writes at 15.
 const LIMIT_BYTES: u64 = 16 * MIB;
 
-thread_local!(static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) });
+thread_local! {
+    static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
+    /// The host whose process is above its aim, whatever the others measure.
+    static SHORT_HOST: Cell<Option<usize>> = const { Cell::new(None) };
+}
 
-async fn start_full_cache(fabric: &SimNetwork, policy: EvictionPolicy) -> Vec<SimHost> {
+fn measure_memory<const HOST: usize>() -> u64 {
+    if SHORT_HOST.get() == Some(HOST) { 14 * MIB } else { RESIDENT_BYTES.get() }
+}
+
+async fn start_lending_hosts(fabric: &SimNetwork) -> Vec<SimHost> {
+    let measures: [fn() -> u64; 3] = [measure_memory::<0>, measure_memory::<1>, measure_memory::<2>];
     let mut hosts = Vec::new();
-    for host in 0..3 {
+    for (host, measure) in measures.into_iter().enumerate() {
         let options = SimHostOptions {
-            memory: Some(ProcessMemory::new(LIMIT_BYTES, || RESIDENT_BYTES.get())),
+            memory: Some(ProcessMemory::new(LIMIT_BYTES, measure)),
             memory_bytes_max: Some(OWN_BYTES),
             lendable_bytes: LENDABLE_BYTES,
             ..SimHostOptions::default()
         };
         hosts.push(start_fresh_host(fabric, host, options).await);
     }
+    hosts
+}
+
+async fn start_full_cache(fabric: &SimNetwork, policy: EvictionPolicy) -> Vec<SimHost> {
+    let hosts = start_lending_hosts(fabric).await;
     bootstrap_with_policy(&hosts, policy).await;
     fill(&hosts[0], "first").await;
     hosts
@@ -116,6 +130,37 @@ fn a_cache_at_its_limit_does_not_shrink_beside_a_clone() {
         drop(clones);
         sleep(Duration::from_secs(10)).await;
         assert!(tenths_of_mib(&hosts[0]) <= 40, "{}", tenths_of_mib(&hosts[0]));
+    });
+}
+
+/// A new replica that applies a long log passes through the sizes that its shard once had.
+#[test]
+fn a_replica_that_catches_up_has_nothing_evicted_for_keys_that_are_gone_already() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_lending_hosts(&fabric).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        let (leader, slow) = (&hosts[leader], &hosts[follower].node.inner.replicas);
+        let set = leader.node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE);
+        assert_eq!(set.await, Ok(true));
+        sleep(Duration::from_secs(10)).await;
+        SHORT_HOST.set(Some(follower));
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(slow.capacity.bytes_max(), Some(OWN_BYTES));
+
+        // Beside a clone, the follower pauses for 50 ms after each write. It is over its limit from the 81st on.
+        let replica = slow.get(SHARD).expect("every host has one");
+        let _clone = replica.read_applied_state().state.clone();
+        let keys: Vec<_> = (0..110).map(|number| format!("key {number}")).collect();
+        for key in &keys {
+            put(leader, key, vec![7; 52_000].into(), None).await.expect("the others have room");
+        }
+        let delete: Vec<_> = ["DEL"].into_iter().chain(keys[..55].iter().map(String::as_str)).collect();
+        assert_eq!(call(leader, &delete).await, Ok(RedisReply::Integer(55)));
+        assert!(replica.state_bytes() < OWN_BYTES - MIB / 8, "the follower has yet to come to its limit");
+
+        sleep(Duration::from_secs(10)).await;
+        SHORT_HOST.set(None);
+        assert_eq!(leader.node.status().removed_key_counts().evicted, 0);
     });
 }
 
