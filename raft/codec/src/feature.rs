@@ -169,6 +169,8 @@ features! {
         KeyLookups,
         /// A cache that evicts borrows memory beyond its `memory_max`.
         MemoryLoans,
+        /// A follower's memory budget names the size of its replica.
+        SizedMemoryBudgets,
         /// A key is charged what it takes, and ages only as other keys' counts rise.
         ExactCharges,
         /// The cluster map records node groups, and a shard's keys can be listed, counted and deleted by their slots.

@@ -19,7 +19,7 @@ use steadfast_io::wal::WalReservation;
 use steadfast_raft::node::fitness::PING;
 use steadfast_raft::node::leaders::transfer::OPERATOR_TRANSFER;
 use steadfast_raft::node::replicas::children::CHILD_PROGRESS;
-use steadfast_raft::node::replicas::memory::{KEY_USES, MEMORY_BUDGET};
+use steadfast_raft::node::replicas::memory::{KEY_USES, MEMORY_BUDGET, SIZED_MEMORY_BUDGET};
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::network::serve::serve_raft;
 use steadfast_raft::replica::read::read_index::READ_INDEX;
@@ -132,6 +132,10 @@ impl NodeInner {
             }
             Kind::MemoryBudget => MEMORY_BUDGET.serve(body, move |growth| {
                 self.replicas.handle_memory_budget(from, group, growth);
+                ready(Ok(()))
+            }),
+            Kind::SizedMemoryBudget => SIZED_MEMORY_BUDGET.serve(body, move |(replica_bytes, growth)| {
+                self.replicas.handle_sized_memory_budget(from, group, replica_bytes, growth);
                 ready(Ok(()))
             }),
             Kind::KeyUses => KEY_USES.serve(body, move |uses| {

@@ -146,10 +146,12 @@ pub enum PeerRequestKind {
     KeyUses = 64,
     /// The sender's blocked clients, so that those of all nodes take turns.
     Waiters = 65,
+    /// A [`Self::MemoryBudget`] that also names the size of the sender's replica.
+    SizedMemoryBudget = 66,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 48] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -197,6 +199,7 @@ impl PeerRequestKind {
         Self::CacheMemoryLimit,
         Self::KeyUses,
         Self::Waiters,
+        Self::SizedMemoryBudget,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

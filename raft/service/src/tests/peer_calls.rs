@@ -11,7 +11,7 @@ use steadfast_codec::types::{LeaderTerm, LogPosition, NodeId, ReleaseVersion, Re
 use steadfast_codec::{Decode, Encode};
 use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
 use steadfast_raft::node::leaders::transfer::{LeaderTransferRequest, LeaderTransferResponse, OPERATOR_TRANSFER};
-use steadfast_raft::node::replicas::memory::MEMORY_BUDGET;
+use steadfast_raft::node::replicas::memory::{MEMORY_BUDGET, SIZED_MEMORY_BUDGET};
 use steadfast_raft::replica::history::{WatchEventCursor, WatchEventPage};
 use steadfast_raft::replica::scrub::STATE_HASH;
 use steadfast_state::entry::call::RedisCall;
@@ -59,6 +59,7 @@ fn assert_bytes<Request: Encode + Decode, Response: Encode + Decode>(
 fn calls_about_the_cluster_have_stable_bytes() {
     assert_bytes(PIN_RELEASE, &ReleaseVersion::V0_3, &(), "25 | 0000 0003 |");
     assert_bytes(MEMORY_BUDGET, &-2, &(), "28 | fffffffffffffffe |");
+    assert_bytes(SIZED_MEMORY_BUDGET, &(7, -2), &(), "42 | 0000000000000007 fffffffffffffffe |");
     let transfer = LeaderTransferRequest { to: NodeId(2), time_left: Duration::from_millis(500) };
     let timed_out = LeaderTransferResponse::TimedOut(Some(NodeId(3)));
     assert_bytes(OPERATOR_TRANSFER, &transfer, &timed_out, "13 | 01 00000002 000001f4 | 01 08 00000003");

@@ -18,6 +18,10 @@ use crate::replica::write::capacity::{ReplicaGrowthBudget, ReplicaMemoryUsage};
 /// Tells a shard's leader by how many bytes the shard may grow at this node, or must shrink.
 pub const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
 
+/// Tells it the bytes of the replica at this node, and then the same.
+pub const SIZED_MEMORY_BUDGET: PeerCall<(u64, i64), ()> =
+    PeerCall::new(PeerRequestKind::SizedMemoryBudget).needs(Feature::SizedMemoryBudgets);
+
 /// How many calls pass on the uses of one replica at once.
 const USE_CALLS_MAX: usize = 4;
 
@@ -125,7 +129,11 @@ impl LocalReplicas {
             shard.record_node_memory_budget(self.ctx.node_id(), growth);
         } else if let Some(peer) = leader.and_then(|leader| self.ctx.transport().peer(leader)) {
             // Repeated each second, so no answer is needed.
-            drop(peer.call(MEMORY_BUDGET, shard.group(), &growth));
+            if peer.serves(SIZED_MEMORY_BUDGET) {
+                drop(peer.call(SIZED_MEMORY_BUDGET, shard.group(), &(shard.state_bytes(), growth)));
+            } else {
+                drop(peer.call(MEMORY_BUDGET, shard.group(), &growth));
+            }
         }
     }
 
@@ -157,6 +165,14 @@ impl LocalReplicas {
                 shard.trigger_eviction_entry();
             }
         }
+    }
+
+    /// Does the same for a peer whose replica has `replica_bytes`. One that lags asks to shrink until it has applied
+    /// the evictions. What it holds beyond the leader's size is gone in the log already, and is not evicted again.
+    pub fn handle_sized_memory_budget(&self, node: NodeId, group: GroupId, replica_bytes: u64, growth: i64) {
+        let gone_bytes = self.get_by_group(group).map_or(0, |shard| replica_bytes.saturating_sub(shard.state_bytes()));
+        // The shard does not grow while the peer is short of memory.
+        self.handle_memory_budget(node, group, growth.saturating_add_unsigned(gone_bytes).min(growth.max(0)));
     }
 }
 

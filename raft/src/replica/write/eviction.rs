@@ -75,6 +75,7 @@ impl EvictionReports {
     }
 
     /// A node that asks for a deep cut goes on asking until it has applied the evictions. Those reports must not cut again.
+    /// Followers before 0.6 do not name the size by which their leader could tell.
     fn set_budget(&mut self, node: NodeId, bytes: u64, growth: i64) {
         let now = Instant::now();
         let mut bytes_max = bytes.saturating_add_signed(growth);
