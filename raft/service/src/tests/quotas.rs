@@ -8,7 +8,7 @@ use steadfast_state::entry::eviction::EvictionPolicy::{self, AllKeysLru, NoEvict
 use super::cross_shard::{call, parse};
 use super::namespaces::{set_namespace, test_namespace};
 use super::reshards::{bootstrap_shards, split_and_merge};
-use super::sessions::{deadline, run};
+use super::sessions::{deadline, open, run};
 use super::*;
 use crate::keys::blocking::{FillPolicy, LongPollRead};
 use crate::modifiers::{IdempotencyKey, WriteModifiers};
@@ -185,5 +185,92 @@ fn a_miss_in_a_full_namespace_is_answered_at_once_without_a_lease() {
             FillPolicy { lease: PATIENCE, stale_while_revalidate: Duration::ZERO, stale_if_error: Duration::ZERO };
         let missed = hosts[1].node.keys().get_or_lease(read, times, Box::pin(std::future::pending())).await.unwrap();
         assert!(missed.lease.is_none() && missed.read.body.is_none() && began.elapsed() < PATIENCE);
+    });
+}
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "ephemeral keys stay within the quota")]
+fn known_fault_ephemeral_keys_exceed_the_quota_of_a_namespace_that_evicts() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 2, AllKeysLru).await;
+        let session = Some(open(&hosts[0], Duration::from_secs(60)).await);
+        let ephemeral = hosts[0].node.with_modifiers(WriteModifiers { session, ..WriteModifiers::default() });
+        for tag in ["a", "b"] {
+            for (key, value) in (0..KEYS_MAX).map(|number| key_and_value(tag, number)) {
+                drop(run(&ephemeral, &["SET", &key, &value]).await);
+            }
+        }
+        assert!(count_keys_later(&hosts[0]).await <= KEYS_MAX, "ephemeral keys stay within the quota");
+    });
+}
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "a script gets room for a key that it does not declare")]
+fn known_fault_a_script_borrows_nothing_for_undeclared_keys() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let script = ["EVAL", "return redis.call('APPEND', 'job{b}', string.rep('x', 40000))", "0"];
+        let reply = run(&hosts[0].node, &script).await;
+        assert_eq!(reply, Ok(RedisReply::Integer(40_000)), "a script gets room for a key that it does not declare");
+    });
+}
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "a script gets room where it adds")]
+fn known_fault_a_script_borrows_equally_for_its_shards() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let code = "redis.call('SET', KEYS[1], 'v') return redis.call('APPEND', KEYS[2], string.rep('x', 45000))";
+        let reply = run(&hosts[0].node, &["EVAL", code, "2", "job{a}", "job{b}"]).await;
+        assert_eq!(reply, Ok(RedisReply::Integer(45_000)), "a script gets room where it adds");
+    });
+}
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "a write may use the room that it frees")]
+fn known_fault_room_that_a_write_frees_counts_in_no_other_shard() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let value = "x".repeat(40 * KEY_BYTES);
+        assert_eq!(call(&hosts[0], &["SET", "job{a}", &value]).await, Ok(RedisReply::Done));
+        let reply = call(&hosts[0], &["RENAME", "job{a}", "job{b}"]).await;
+        assert_eq!(reply, Ok(RedisReply::Done), "a write may use the room that it frees");
+    });
+}
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "one slot gets the whole quota")]
+fn known_fault_a_volatile_policy_divides_the_quota_by_slots() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 2, VolatileLru).await;
+        assert_eq!(fill(&hosts[0], "a", KEYS_MAX).await, KEYS_MAX, "one slot gets the whole quota");
+    });
+}
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "a namespace below its quota evicts nothing")]
+fn known_fault_a_shard_evicts_just_after_another_has_freed_room() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 2, AllKeysLru).await;
+        // Shares may happen to move between the deletion and the write, but not each time.
+        for _ in 0..3 {
+            fill(&hosts[0], "a", KEYS_MAX / 2).await;
+            fill(&hosts[0], "b", KEYS_MAX / 2).await;
+            assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX);
+            hosts[0].node.keys().delete_prefix(None, &Bytes::from("job{a}"), deadline()).await.unwrap();
+            call(&hosts[0], &["SET", "job{b}", &"x".repeat(20 * KEY_BYTES)]).await.unwrap();
+            assert_eq!(
+                count_keys_later(&hosts[0]).await,
+                KEYS_MAX / 2 + 1,
+                "a namespace below its quota evicts nothing"
+            );
+            call(&hosts[0], &["DEL", "job{b}"]).await.unwrap();
+        }
     });
 }
