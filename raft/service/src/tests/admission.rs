@@ -163,3 +163,20 @@ fn small_node_gets_few_replicas_and_replaces_no_large_one() {
         assert!(replaced.blocked[0].why.starts_with("n4 would hold more than its memory_max of 3.0"), "{replaced:?}");
     });
 }
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "simultaneous writes stay within memory_max")]
+fn known_fault_leaders_on_different_nodes_admit_writes_for_the_same_room() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_fresh_hosts(&fabric, 3, with_memory_max(2)).await;
+        let keys = bootstrap(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let set_at_leader = async |key: &'static str| {
+            call(&hosts[leader_of(&hosts, shard_of(&hosts, key))], &["SETBIT", key, MIB_OFFSET, "1"]).await
+        };
+        join_all(keys.map(set_at_leader)).await;
+        sleep(Duration::from_secs(1)).await;
+        assert!(data_mib(&hosts[0]) < 2, "simultaneous writes stay within memory_max");
+    });
+}

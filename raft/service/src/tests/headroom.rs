@@ -364,3 +364,28 @@ fn a_swap_in_a_script_needs_room_for_its_copies() {
         }
     });
 }
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "a read does not wait for a pause of writes")]
+fn known_fault_a_slowed_commit_across_shards_keeps_reads_waiting() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let leader = &hosts[bootstrap_one_shard(&hosts).await.0];
+        sleep(Duration::from_secs(3)).await;
+        let _view = replica(leader).read_applied_state().state.clone();
+        RESIDENT_BYTES.set(40 * LIMIT_BYTES);
+        leader.put(0).await.expect("the pause comes after it");
+        let put = put_command("key", 1);
+        let commit = leader.node.inner.router.write_across_shards(&put, Instant::now() + PATIENCE);
+        let read = async {
+            sleep(Duration::from_millis(100)).await;
+            let began = Instant::now();
+            get_value(leader, "key").await;
+            began.elapsed()
+        };
+        let (_, took) = tokio::join!(commit, read);
+        RESIDENT_BYTES.set(0);
+        assert!(took < Duration::from_millis(100), "a read does not wait for a pause of writes");
+    });
+}
