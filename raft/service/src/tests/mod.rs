@@ -74,6 +74,7 @@ mod scripts;
 mod scrub;
 mod sessions;
 mod stale;
+mod stalled;
 mod uploads;
 mod uses;
 
