@@ -164,6 +164,8 @@ features! {
         Fitness,
         /// Nodes report the progress of their long work to each other.
         WorkReports,
+        /// A node whose replica of shard 0 lags fetches the cluster map from a peer.
+        MapFetches,
         /// A call may say how its lookups count, a follower tells its leader of uses, and a forwarded read
         /// returns its hits and misses.
         KeyLookups,

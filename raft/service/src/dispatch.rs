@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use steadfast_cluster::membership::maps::FETCH_MAP;
 use steadfast_cluster::membership::reshards::split_point::{SLOT_SAMPLES, SPLIT_POINT};
 use steadfast_cluster::membership::upgrade::{PIN_RELEASE, check_release};
 use steadfast_codec::types::GroupId;
@@ -130,6 +131,7 @@ impl NodeInner {
             Kind::PinRelease => {
                 PIN_RELEASE.serve(body, async move |release| self.membership.handle_pin_release(release).await)
             }
+            Kind::FetchMap => FETCH_MAP.serve(body, move |()| ready(Ok(self.membership.handle_fetch_map()))),
             Kind::MemoryBudget => MEMORY_BUDGET.serve(body, move |growth| {
                 self.replicas.handle_memory_budget(from, group, growth);
                 ready(Ok(()))

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   replica of shard 0 -- applied --> map --+--> routing table
-//!                                           +--> peers        whom the transport dials
+//!   or a peer, while that replica lags      +--> peers        whom the transport dials
 //!                                           +--> replicas     opened, closed, erased
 //!                                           +--> members      each leader changes its group
 //!                                           +--> controller   the meta leader picks the next change
@@ -23,7 +23,6 @@ use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesUnordered;
 use steadfast_codec::types::{ClusterId, GroupId, ShardId};
 use steadfast_codec::{CollectMap, limits};
-use steadfast_io::transport::refusal::ConnectionRefusal;
 use steadfast_raft::node::context::{NodeContext, RoutingTable};
 use steadfast_raft::node::leaders::LeaderBalancer;
 use steadfast_raft::node::replicas::{LocalReplicas, ReplicaAssignment};
@@ -39,6 +38,7 @@ use super::status::StatusMonitor;
 pub mod changes;
 mod controller;
 mod copies;
+pub mod maps;
 mod members;
 pub mod peers;
 pub mod progress;
@@ -122,7 +122,15 @@ impl LocalMembershipReconciler {
 
     /// Spawns the tasks that live as long as the replica of the meta shard.
     fn spawn_map_tasks(self: &Arc<Self>, meta: &Shard) {
-        meta.spawn(follow_cluster_map(Arc::clone(self), meta.clone()));
+        let (membership, shard) = (Arc::clone(self), meta.clone());
+        // One task, so that no older map can overtake a newer one.
+        meta.spawn(async move {
+            tokio::select! {
+                biased;
+                () = Box::pin(follow_cluster_map(Arc::clone(&membership), shard.clone())) => {}
+                () = membership.fetch_newer_maps(&shard) => {}
+            }
+        });
         let (membership, shard) = (Arc::clone(self), meta.clone());
         meta.spawn(async move { members::run_raft_membership_reconciler(&membership, &shard).await });
         meta.spawn(controller::run_membership_controller(Arc::clone(self), meta.clone()));
@@ -214,22 +222,15 @@ async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Sh
     loop {
         drop(progress.borrow_and_update());
         let map = Arc::clone(meta.read_applied_state().state.cluster_map());
-        if membership.ctx.routing_table().version() != map.version() {
-            tracing::info!(version = %map.version(), "the map has changed");
-            membership.replicas.set_eviction_rules(&map);
-            membership.ctx.set_routing_table(RoutingTable::from_map(map));
-            membership.replicas.divide_watch_history();
+        let applied_version = map.version();
+        membership.adopt_map(map, &meta);
+        // What this node stores follows only the map that it stores, and would restart with.
+        let is_map_applied = || membership.ctx.routing_table().version() == applied_version;
+        if is_map_applied() {
+            membership.close_unlisted_replicas().await;
         }
-        if membership.ctx.routing_table().cluster_map().has_left(membership.ctx.node_id()) {
-            membership
-                .ctx
-                .tasks
-                .signal_removed_from_cluster(ConnectionRefusal::node_removed(membership.ctx.node_id()).text);
-        }
-        membership.sync_transport_peers_with_map(&meta);
-        membership.close_unlisted_replicas().await;
         for assignment in membership.assigned_replicas() {
-            if groups.insert(assignment.group) {
+            if is_map_applied() && groups.insert(assignment.group) {
                 running.push(Box::pin(run_replica(Arc::clone(&membership), assignment)));
             }
         }

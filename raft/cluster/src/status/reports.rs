@@ -2,9 +2,10 @@
 //! exchange of each second. The last report is kept, with its age.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use parking_lot::Mutex;
-use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
+use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReplicaId, ReplicaRole, ShardId, SlotMapEpoch};
 use steadfast_codec::{CollectMap, Feature, limits};
 use steadfast_io::transport::exchange::{
     ClientPorts, NodeHazards, NodeHealthReport, NodeLoad, NodeWork, PeerStatusMessage, ReplicaReport,
@@ -18,6 +19,7 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::entry::node_groups::NodeGroups;
 use steadfast_state::machine::meta::ClusterMap;
+use steadfast_sys::runtime::watch;
 use tokio::time::Instant;
 
 use super::StatusMonitor;
@@ -27,9 +29,11 @@ use crate::placement::{node_groups, policy};
 /// What a node can borrow is judged in so many steps, so that its limit does not change with each write.
 const LOAN_STEPS: u64 = 16;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct PeerReports {
     latest: Mutex<BTreeMap<NodeId, ReceivedPeerReport>>,
+    /// The peer that has last reported a newer cluster map than this node's, and the version of that map.
+    newer_map: watch::LatestValueSender<(NodeId, SlotMapEpoch)>,
 }
 
 #[derive(Clone, Debug)]
@@ -53,6 +57,7 @@ struct ReceivedPeerReport {
     lendable_bytes: u64,
     /// The peer's data that the eviction policy must keep.
     unevictable_bytes: u64,
+    map_version: Option<SlotMapEpoch>,
 }
 
 /// What decides how much the nodes may borrow. They learn of a new policy or release at different moments, so their limits
@@ -113,6 +118,7 @@ impl PeerReports {
             memory_bytes_max,
             lendable_bytes,
             unevictable_bytes: exchange.unevictable_bytes.unwrap_or(0),
+            map_version: exchange.map_version,
         };
         latest.insert(node, report);
         // Nodes that have left the cluster are silent: they go first.
@@ -138,6 +144,15 @@ impl PeerReports {
         self.latest.lock().get(&node).and_then(|report| report.hazards.clone()).unwrap_or_default()
     }
 
+    /// Returns the version of the cluster map that a peer last reported. `None`: its release is before 0.6.
+    pub fn map_version_of(&self, node: NodeId) -> Option<SlotMapEpoch> {
+        self.latest.lock().get(&node)?.map_version
+    }
+
+    pub(crate) fn watch_newer_map(&self) -> watch::LatestValueReceiver<(NodeId, SlotMapEpoch)> {
+        self.newer_map.subscribe()
+    }
+
     /// Returns the peer that has most recently reported leading a group.
     pub fn latest_leader(&self, group: GroupId) -> Option<NodeId> {
         let latest = self.latest.lock();
@@ -149,6 +164,12 @@ impl PeerReports {
     #[cfg(feature = "test-hooks")]
     pub fn has_report_from(&self, node: NodeId) -> bool {
         self.latest.lock().contains_key(&node)
+    }
+}
+
+impl fmt::Debug for PeerReports {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PeerReports").finish_non_exhaustive()
     }
 }
 
@@ -169,6 +190,7 @@ impl StatusMonitor {
             work: Some(NodeWork { reports: self.ctx.work.own_reports() }),
             lendable_bytes: Some(self.ctx.config.settings.lendable_bytes),
             unevictable_bytes: Some(self.replicas.unevictable_bytes()),
+            map_version: Some(self.ctx.routing_table().version()),
             sentinel_offset: self.sentinel_offset.get().copied(),
             ..self.ctx.directory.build_status_exchange()
         }
@@ -203,6 +225,11 @@ impl StatusMonitor {
             shard.time().observe_peer(node, exchange.wall_ms, times.get(&shard.group()).copied());
         }
         self.peer_reports.record_report(node, exchange);
+        // A node gets its first map from its own replica, which also shows that it has joined.
+        let table = self.ctx.routing_table();
+        if let Some(version) = exchange.map_version.filter(|it| table.has_cluster_map() && table.version() < *it) {
+            self.peer_reports.newer_map.send_replace((node, version));
+        }
         self.ctx.work.record_peer_reports(node, exchange.work.as_ref().map_or(&[], |it| &it.reports));
         self.leaders.record_peer_status(node, exchange.eligibility, &exchange.transfers);
         self.leaders.record_peer_replicas(node, &exchange.replicas);

@@ -3,8 +3,8 @@
 //!
 //! Version 4 is version 3 followed by [`NodeHealthReport`]. It is sent only to peers that run release 0.3 or later.
 //! Version 5 adds [`NodeHazards`], [`NodeLoad`] and [`NodeArrivals`], for peers that run 0.4 or later.
-//! Version 6 adds [`NodeWork`], what a cache may borrow, and the place of the Sentinel port, for peers that run 0.6 or
-//! later.
+//! Version 6 adds [`NodeWork`], what a cache may borrow, the place of the Sentinel port and the version of the cluster
+//! map, for peers that run 0.6 or later.
 //!
 //! # Addresses
 //!
@@ -23,7 +23,9 @@
 //! ```
 
 use bytes::{Bytes, BytesMut};
-use steadfast_codec::types::{BootNumber, GroupId, LogTime, NodeId, ReplicaId, ReplicaRole, ShardId, WalSequence};
+use steadfast_codec::types::{
+    BootNumber, GroupId, LogTime, NodeId, ReplicaId, ReplicaRole, ShardId, SlotMapEpoch, WalSequence,
+};
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, NODES,
     OptionalValueCodec, TruncatingTextCodec, layout, limits,
@@ -77,8 +79,10 @@ pub struct PeerStatusMessage {
     pub lendable_bytes: Option<u64>,
     /// The sender's data that the eviction policy must keep. Only in an exchange with `lendable_bytes`.
     pub unevictable_bytes: Option<u64>,
+    /// The version of the cluster map that the sender goes by. Only in an exchange with `unevictable_bytes`.
+    pub map_version: Option<SlotMapEpoch>,
     /// What must be added to the sender's Redis port, wrapping, to get its Sentinel port; 0 if it has none. Only in an
-    /// exchange with `unevictable_bytes`.
+    /// exchange with `map_version`.
     pub sentinel_offset: Option<u16>,
 }
 
@@ -248,6 +252,7 @@ layout!(struct PeerStatusMessage {
     work: OptionalTrailingField,
     lendable_bytes: OptionalTrailingField,
     unevictable_bytes: OptionalTrailingField,
+    map_version: OptionalTrailingField,
     sentinel_offset: OptionalTrailingField,
 });
 layout!(struct NodeWork { reports: LengthPrefixedListCodec::U32(limits::WORK_REPORTS_MAX, "number of reports on work") });

@@ -148,6 +148,8 @@ pub enum PeerRequestKind {
     Waiters = 65,
     /// A [`Self::MemoryBudget`] that also names the size of the sender's replica.
     SizedMemoryBudget = 66,
+    /// Asks for the receiver's cluster map.
+    FetchMap = 70,
 }
 
 impl PeerRequestKind {
@@ -200,6 +202,7 @@ impl PeerRequestKind {
         Self::KeyUses,
         Self::Waiters,
         Self::SizedMemoryBudget,
+        Self::FetchMap,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

@@ -429,7 +429,8 @@ impl InboundPeerConnection<'_> {
         own.work.take_if(|_| exchange.work.is_none());
         own.lendable_bytes.take_if(|_| own.work.is_none());
         own.unevictable_bytes.take_if(|_| own.lendable_bytes.is_none());
-        own.sentinel_offset.take_if(|_| own.unevictable_bytes.is_none());
+        own.map_version.take_if(|_| own.unevictable_bytes.is_none());
+        own.sentinel_offset.take_if(|_| own.map_version.is_none());
         Ok(own.encode())
     }
 

@@ -253,7 +253,8 @@ impl OutboundPeerConnection<'_> {
         own.work.take_if(|_| !self.peer.has(Feature::WorkReports));
         own.lendable_bytes.take_if(|_| own.work.is_none());
         own.unevictable_bytes.take_if(|_| own.lendable_bytes.is_none());
-        own.sentinel_offset.take_if(|_| own.unevictable_bytes.is_none());
+        own.map_version.take_if(|_| own.unevictable_bytes.is_none());
+        own.sentinel_offset.take_if(|_| own.map_version.is_none());
         let asked = self.link.enqueue_request(PeerRequestKind::StatusExchange, GroupId::default(), own.encode());
         (self.exchange, self.exchange_sent_at) = (asked.ok(), Instant::now());
         self.send_addresses(&self.inner.addresses_to_gossip(self.peer.node));

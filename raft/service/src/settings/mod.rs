@@ -235,9 +235,12 @@ impl<'a> SettingsHandle<'a> {
         let meta = self.inner.replicas.all().into_iter().find(|it| it.group().shard == ShardId::META);
         let position = meta.and_then(|meta| meta.watch_progress().borrow().position);
         let wanted = position.map(|position| position.index);
+        let version = self.inner.ctx.routing_table().version();
         let is_behind = |facts: &NodeReport| {
+            let reported = self.inner.monitor.peer_reports.map_version_of(facts.node);
             let replica = facts.replicas.iter().find(|it| it.group.shard == ShardId::META);
-            facts.is_recently_received() && replica.is_some_and(|it| it.applied < wanted)
+            facts.is_recently_received()
+                && replica.is_some_and(|it| reported.map_or(it.applied < wanted, |theirs| theirs < version))
         };
         while self.inner.monitor.node_reports().iter().any(is_behind) && Instant::now() < deadline {
             sleep(REPORT_POLL_INTERVAL).await;

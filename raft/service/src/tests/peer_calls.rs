@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use steadfast_cluster::membership::maps::FETCH_MAP;
 use steadfast_cluster::membership::upgrade::PIN_RELEASE;
 use steadfast_codec::types::{LeaderTerm, LogPosition, NodeId, ReleaseVersion, ReplicaId, ShardId};
 use steadfast_codec::{Decode, Encode};
@@ -15,6 +16,7 @@ use steadfast_raft::node::replicas::memory::{MEMORY_BUDGET, SIZED_MEMORY_BUDGET}
 use steadfast_raft::replica::history::{WatchEventCursor, WatchEventPage};
 use steadfast_raft::replica::scrub::STATE_HASH;
 use steadfast_state::entry::call::RedisCall;
+use steadfast_state::machine::meta::ClusterMap;
 
 use crate::census::CensusUpdate;
 use crate::events::pubsub::SubscriptionKind;
@@ -58,6 +60,10 @@ fn assert_bytes<Request: Encode + Decode, Response: Encode + Decode>(
 #[test]
 fn calls_about_the_cluster_have_stable_bytes() {
     assert_bytes(PIN_RELEASE, &ReleaseVersion::V0_3, &(), "25 | 0000 0003 |");
+    // The rest of a map's bytes are pinned with those of snapshots.
+    let map = ClusterMap::default().to_message();
+    assert_bytes(FETCH_MAP, &(), &RawBody(map.slice(..9)), "46 | | 0b 0000000000000000");
+    assert_eq!(ClusterMap::from_message(&map), Ok(ClusterMap::default()));
     assert_bytes(MEMORY_BUDGET, &-2, &(), "28 | fffffffffffffffe |");
     assert_bytes(SIZED_MEMORY_BUDGET, &(7, -2), &(), "42 | 0000000000000007 fffffffffffffffe |");
     let transfer = LeaderTransferRequest { to: NodeId(2), time_left: Duration::from_millis(500) };

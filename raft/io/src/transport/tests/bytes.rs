@@ -214,6 +214,7 @@ fn status_exchange_matches_golden_bytes() {
         lendable_bytes: None,
         unevictable_bytes: None,
         sentinel_offset: None,
+        map_version: None,
     };
     let expected = [
         "03",
@@ -313,9 +314,11 @@ fn work_is_appended_to_an_exchange_in_version_6() {
         lendable_bytes: Some(9),
         unevictable_bytes: Some(8),
         sentinel_offset: Some(300),
+        map_version: Some(steadfast_codec::types::SlotMapEpoch(7)),
         ..exchange
     };
-    assert_eq!(to_hex(&exchange.encode()), expected.concat() + "0000000000000009" + "0000000000000008" + "012c");
+    let appended = ["0000000000000009", "0000000000000008", "0000000000000007", "012c"];
+    assert_eq!(to_hex(&exchange.encode()), expected.concat() + &appended.concat());
     assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
 }
 

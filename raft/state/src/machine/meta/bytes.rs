@@ -34,7 +34,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use steadfast_codec::{
     ByteSink, ByteSource, CollectMap, CustomFieldCodec, Decode, DecodeError, Encode, NODE_OR_ZERO, layout,
 };
@@ -48,7 +48,25 @@ const ACTIVE: u8 = 1;
 const DRAINING: u8 = 2;
 const LEAVING: u8 = 3;
 
+/// The version of a snapshot's content in which a node sends its map to a peer.
+const MESSAGE_VERSION: u8 = 11;
+
 impl ClusterMap {
+    /// Encodes the map for a peer.
+    pub fn to_message(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        MESSAGE_VERSION.put(&mut out);
+        self.put(&mut out, MESSAGE_VERSION);
+        out.freeze()
+    }
+
+    /// Decodes what [`ClusterMap::to_message`] returned.
+    pub fn from_message(mut input: &[u8]) -> Result<Self, DecodeError> {
+        input.expect_version(MESSAGE_VERSION, "a cluster map")?;
+        let map = Self::get(&mut input, MESSAGE_VERSION)?;
+        input.expect_end().map(|()| map)
+    }
+
     /// Appends the cluster map, for a snapshot of the version `content`.
     pub(crate) fn put(&self, out: &mut BytesMut, content: u8) {
         (self.version, self.cluster).put(out);
