@@ -240,6 +240,69 @@ fn leader_hands_over_to_a_follower_that_has_applied_its_log() {
     }
 }
 
+/// Runs `test` with a leader, a follower that needs a minute to apply its log although it has few entries, and a
+/// follower that has applied all. Each follower is once the slow one.
+fn with_slow_follower(test: impl AsyncFn([&SimHost; 3], &SimNetwork)) {
+    for step in [1, 2] {
+        let test = &test;
+        with_hosts(0, move |_, fabric| async move {
+            RESIDENT_BYTES.set(0);
+            let hosts = start_limited_hosts(&fabric).await;
+            let (leader, _) = bootstrap_one_shard(&hosts).await;
+            sleep(PATIENCE).await;
+            let [leader, slow, quick] = [0, step, 3 - step].map(|offset| &hosts[(leader + offset) % 3]);
+            let _view = replica(slow).read_applied_state().state.clone();
+            RESIDENT_BYTES.set(15 << 20);
+            for number in 0..240 {
+                leader.put(number).await.expect("the slow follower still stores it");
+            }
+            sleep(Duration::from_secs(3)).await;
+            Box::pin(test([leader, slow, quick], &fabric)).await;
+        });
+    }
+}
+
+#[test]
+fn follower_that_still_applies_its_log_lets_another_win_the_election() {
+    with_slow_follower(async |[leader, _, quick], _| {
+        leader.node.stop_without_handover().await;
+        sleep(Duration::from_secs(2)).await;
+        assert!(replica(quick).is_leader());
+        quick.put(0).await.expect("its leader has nothing to catch up on");
+    });
+}
+
+#[test]
+fn follower_that_must_win_before_it_has_applied_its_log_hands_over() {
+    with_slow_follower(async |[leader, _, quick], fabric| {
+        let [from, to] = [leader, quick].map(|host| format!("m{}", host.node.id().0 - 1));
+        fabric.cut_link(&from, &to);
+        leader.put(0).await.expect("the slow follower stores it, and so has the longer log");
+        leader.node.stop_without_handover().await;
+        sleep(Duration::from_secs(7)).await;
+        assert!(replica(quick).is_leader());
+        quick.put(0).await.expect("its leader has nothing to catch up on");
+    });
+}
+
+#[test]
+fn leader_hands_over_to_no_follower_whose_few_entries_take_long() {
+    with_slow_follower(async |[leader, _, quick], _| {
+        leader.node.hand_over_leadership(Instant::now() + PATIENCE).await;
+        assert!(replica(quick).is_leader());
+    });
+}
+
+#[test]
+fn transfer_to_a_follower_that_still_applies_its_log_is_refused() {
+    with_slow_follower(async |[leader, slow, quick], _| {
+        let (admin, deadline) = (leader.node.admin(), Instant::now() + PATIENCE);
+        let refused = admin.transfer_leader(SHARD, slow.node.id(), deadline).await.expect_err("it would not answer");
+        assert!(refused.to_string().ends_with("the node is still applying its log"), "{refused}");
+        assert_eq!(admin.transfer_leader(SHARD, quick.node.id(), deadline).await, Ok(()));
+    });
+}
+
 #[test]
 fn large_write_waits_for_room_in_the_process_and_small_ones_go_on() {
     with_hosts(0, |_, fabric| async move {
