@@ -166,6 +166,8 @@ features! {
         WorkReports,
         /// A node whose replica of shard 0 lags fetches the cluster map from a peer.
         MapFetches,
+        /// A leader has a follower apply its log before it gives it a vote or the leadership.
+        AppliedWaits,
         /// A call may say how its lookups count, a follower tells its leader of uses, and a forwarded read
         /// returns its hits and misses.
         KeyLookups,

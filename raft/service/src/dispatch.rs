@@ -22,6 +22,7 @@ use steadfast_raft::node::leaders::transfer::OPERATOR_TRANSFER;
 use steadfast_raft::node::replicas::children::CHILD_PROGRESS;
 use steadfast_raft::node::replicas::memory::{KEY_USES, MEMORY_BUDGET, SIZED_MEMORY_BUDGET};
 use steadfast_raft::replica::Shard;
+use steadfast_raft::replica::election::backlog::AWAIT_APPLIED;
 use steadfast_raft::replica::network::serve::serve_raft;
 use steadfast_raft::replica::read::read_index::READ_INDEX;
 use steadfast_raft::replica::rpc::messages::{
@@ -114,6 +115,7 @@ impl NodeInner {
             Kind::SnapshotManifest => serve_raft(FETCH_MANIFEST, replica(), body, Shard::handle_fetch_manifest),
             Kind::SnapshotPull => serve_raft(FETCH_CHUNK, replica(), body, Shard::handle_fetch_chunk),
             Kind::ReadIndex => serve_raft(READ_INDEX, replica(), body, move |shard, ()| shard.handle_read_index(from)),
+            Kind::AwaitApplied => serve_raft(AWAIT_APPLIED, replica(), body, Shard::handle_await_applied),
             Kind::Forward => Arc::clone(&self.router).handle_forward(group, body, offloader),
             Kind::ConfirmLeadership => {
                 CONFIRM_LEADERSHIP.serve(body, move |questions| ready(Ok(self.router.confirm_leadership(&questions))))

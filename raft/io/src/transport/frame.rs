@@ -150,10 +150,12 @@ pub enum PeerRequestKind {
     SizedMemoryBudget = 66,
     /// Asks for the receiver's cluster map.
     FetchMap = 70,
+    /// Asks a follower how far it has applied its log, once it has reached an entry or has tried for a moment.
+    AwaitApplied = 71,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 49] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -203,6 +205,7 @@ impl PeerRequestKind {
         Self::Waiters,
         Self::SizedMemoryBudget,
         Self::FetchMap,
+        Self::AwaitApplied,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

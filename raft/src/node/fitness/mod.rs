@@ -361,7 +361,10 @@ impl<'a> Examination<'a> {
             delays: delays.chain([(ctx.node_id(), own_delays)]).collect_map(),
             slowest_round_trip: self.links.values().map(PingedLink::lasting_round_trip).max().unwrap_or_default(),
         }));
-        self.monitor.replicas.all().iter().for_each(Shard::check_if_blocked);
+        for shard in self.monitor.replicas.all() {
+            shard.check_if_blocked();
+            shard.check_backlog();
+        }
     }
 }
 

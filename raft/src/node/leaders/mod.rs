@@ -58,6 +58,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How many entries a peer's replica may have yet to apply when its report arrives, and still be asked to lead.
 const UNAPPLIED_ENTRIES_MAX: u64 = 256;
+/// How much later than this node a peer may apply an entry and still be asked to lead, however few entries it lacks.
+const APPLY_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// Decides which shards this node should lead, and moves leadership.
 pub struct LeaderBalancer {
@@ -76,8 +78,7 @@ struct LeaderBalancerState {
     eligibility: BTreeMap<NodeId, LeaderEligibility>,
     /// The peers to which each peer is connected, as it last reported.
     links: BTreeMap<NodeId, BTreeSet<NodeId>>,
-    /// The groups of which each peer had applied far less than this node, when it last reported.
-    unapplied: BTreeMap<NodeId, BTreeSet<GroupId>>,
+    unapplied: BTreeMap<NodeId, PeerBacklog>,
     transfers: RecentLeaderTransfers,
     /// The term in which this node leads each group, and when that was first seen.
     leading_since: BTreeMap<GroupId, (LeaderTerm, Instant)>,
@@ -85,6 +86,16 @@ struct LeaderBalancerState {
     arrivals: BTreeMap<NodeId, NodeArrivals>,
     /// Where the clients of each local replica's shard are.
     clients: BTreeMap<ShardId, ClientLocator>,
+}
+
+/// What a peer had yet to apply, by one of its reports.
+#[derive(Debug)]
+struct PeerBacklog {
+    reported_at: Instant,
+    /// How far this node had applied each group then, which the peer should have reached by its next report.
+    own_indexes: BTreeMap<GroupId, u64>,
+    /// The groups in which the peer was far behind this node.
+    groups: BTreeSet<GroupId>,
 }
 
 impl LeaderBalancerState {
@@ -124,12 +135,19 @@ impl LeaderBalancer {
     /// answer nothing meanwhile if it led.
     pub fn record_peer_replicas(&self, node: NodeId, replicas: &[ReplicaReport]) {
         let applied = replicas.iter().filter_map(|it| Some((it.group, it.applied?))).collect_map();
-        let is_far_behind = |own: &&Shard| {
-            let own_index = own.watch_progress().borrow().position.map_or(0, |it| it.index);
-            applied.get(&own.group()).copied().unwrap_or(0).saturating_add(UNAPPLIED_ENTRIES_MAX) < own_index
+        let own_indexes = self.replicas.all().iter().map(|it| (it.group(), it.applied_index())).collect_map();
+        let mut known = self.state.lock();
+        let before = known.unapplied.get(&node);
+        if before.is_some_and(|it| it.reported_at.elapsed() < APPLY_DELAY_MAX) {
+            return;
+        }
+        let far_behind = |(&group, own_index): (&GroupId, &u64)| {
+            let earlier_index = before.and_then(|it| it.own_indexes.get(&group).copied()).unwrap_or(0);
+            let due_index = own_index.saturating_sub(UNAPPLIED_ENTRIES_MAX).max(earlier_index);
+            (applied.get(&group).copied().unwrap_or(0) < due_index).then_some(group)
         };
-        let groups = self.replicas.all().iter().filter(is_far_behind).map(Shard::group).collect();
-        self.state.lock().unapplied.insert(node, groups);
+        let groups = own_indexes.iter().filter_map(far_behind).collect();
+        known.unapplied.insert(node, PeerBacklog { reported_at: Instant::now(), own_indexes, groups });
     }
 
     pub fn record_peer_links(&self, node: NodeId, its_peers: BTreeSet<NodeId>) {
@@ -243,6 +261,7 @@ impl LeaderBalancer {
                     // Where all disks are full each refused write asks for this again.
                     sleep(RETRY_INTERVAL).await;
                 }
+                join_all(self.replicas.all().iter().map(|shard| self.hand_over_backlog(shard))).await;
                 while let Some(transfer) = policy::next_leader_transfer(&self.balancing_view()) {
                     if !self.transfer_to_preferred(transfer).await {
                         break;
@@ -277,6 +296,20 @@ impl LeaderBalancer {
                 }
             }
         })
+    }
+
+    /// Hands over a shard whose leader was elected here with a backlog, if a follower has applied the log already.
+    async fn hand_over_backlog(&self, shard: &Shard) -> Option<()> {
+        let index = shard.inherited_backlog_end()?;
+        let view = self.balancing_view();
+        let led = view.shards.iter().find(|it| it.shard == shard.group().shard)?;
+        let to = policy::pick_successor(&view, led, &BTreeMap::new())?;
+        let successor = shard.followers()?.into_iter().find(|it| it.is_voter && it.replica.node() == to)?;
+        let applied = shard.wait_for_follower_to_apply(successor.replica, index).await?;
+        if index <= applied && shard.inherited_backlog_end().is_some() {
+            hand_over_shard(shard, to, Instant::now() + TRANSFER_TIMEOUT).await;
+        }
+        Some(())
     }
 
     /// Tells the local replicas of the shards that `node` leads that its process seems to be gone.
@@ -399,11 +432,11 @@ impl LeaderBalancer {
 fn local_leader_view(
     shard: &Shard,
     leading_for: Duration,
-    unapplied: &BTreeMap<NodeId, BTreeSet<GroupId>>,
+    unapplied: &BTreeMap<NodeId, PeerBacklog>,
 ) -> Option<Leadership> {
     let followers = shard.followers().filter(|_| shard.is_leader())?;
     let able = followers.iter().filter(|it| it.is_voter && shard.is_follower_responsive(it));
-    let has_applied = |node: NodeId| unapplied.get(&node).is_none_or(|groups| !groups.contains(&shard.group()));
+    let has_applied = |node: NodeId| unapplied.get(&node).is_none_or(|it| !it.groups.contains(&shard.group()));
     Some(Leadership {
         leading_for,
         joint: 1 < shard.voter_sets().len(),

@@ -70,6 +70,7 @@ pub enum LeaderTransferRefusal {
     /// The transfer's target node has not responded to the leader recently.
     #[error("the leader has not heard from the node recently")]
     Unreachable,
+    /// The node lacks so many entries. 0: it has them, but has yet to apply them.
     #[error("the node is {}", describe_lag(*.entries))]
     Lagging { entries: u64 },
     #[error("the node cannot reach all other nodes in time")]

@@ -12,6 +12,7 @@
 //!
 //! All this only drops or delays messages, which Raft allows. No lease becomes shorter or longer.
 
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -46,6 +47,9 @@ struct ElectionGateInner {
     last_step: Mutex<ElectionStep>,
     /// The first and the last time that a leader has lately been found out of touch.
     out_of_touch: Mutex<Option<(Instant, Instant)>>,
+    /// The commit index that was last noted.
+    committed_index: AtomicU64,
+    has_backlog: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -112,10 +116,17 @@ impl ElectionGate {
         self.condition().commit_time(self.voters().into_iter())
     }
 
+    /// Notes how far the replica has come. It has a backlog if it has yet to apply what was committed the last time.
+    pub(in crate::replica) fn note_progress(&self, applied_index: u64, committed_index: u64) {
+        let due_index = self.0.committed_index.swap(committed_index, Ordering::Relaxed);
+        self.0.has_backlog.store(applied_index < due_index, Ordering::Relaxed);
+    }
+
     /// Returns how long this replica holds back its pre-votes, if a fitter one should win. It still campaigns, since it
     /// may be the only one whose log is long enough.
     pub(in crate::replica) fn head_start_of_others(&self) -> Option<Duration> {
-        self.condition().declines_leading.then(|| 3 * self.0.lease)
+        let declines = self.condition().declines_leading || self.0.has_backlog.load(Ordering::Relaxed);
+        declines.then(|| 3 * self.0.lease)
     }
 
     /// Whether to refuse a message of `leader`, so that it cannot keep its followers from electing another. The

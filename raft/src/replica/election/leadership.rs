@@ -235,7 +235,7 @@ pub enum LocalLeaderTransferError {
     /// The target node's replica has not responded for a while. Nothing was done.
     #[error("{node} has not answered lately")]
     Unreachable { node: NodeId },
-    /// The target node's replica lags too far behind. Nothing was done.
+    /// The target node's replica lags too far behind, by 0 `entries` if it has yet to apply them. Nothing was done.
     #[error("{node} is {}", describe_lag(*.entries))]
     Lagging { node: NodeId, entries: u64 },
     #[error("{node} was asked to lead and does not; {}", describe_leader(*.leader))]
@@ -255,7 +255,9 @@ fn format_node_list(nodes: &[NodeId]) -> String {
 pub(crate) fn describe_lag(entries: u64) -> String {
     let entries_max = limits::TRANSFER_LAG_ENTRIES_MAX;
     let mib_max = limits::TRANSFER_LAG_BYTES_MAX >> 20;
-    if entries_max < entries {
+    if entries == 0 {
+        "still applying its log".to_owned()
+    } else if entries_max < entries {
         format!("{entries} entries behind; the limit is {entries_max}")
     } else {
         format!("{entries} entries behind, which hold more than the limit of {mib_max} MiB")
@@ -267,7 +269,7 @@ fn describe_leader(leader: Option<NodeId>) -> String {
 }
 
 impl Shard {
-    /// Transfers leadership to `node` if its replica is caught up. Does nothing if `node` already leads.
+    /// Transfers leadership to `node` if its replica has applied the log. Does nothing if `node` already leads.
     ///
     /// Proposals pause until the transfer succeeds or fails.
     pub(crate) async fn transfer_leadership(
@@ -275,11 +277,16 @@ impl Shard {
         node: NodeId,
         deadline: Instant,
     ) -> Result<(), LocalLeaderTransferError> {
-        let follower = self.validate_transfer_target(node)?;
-        if let Some(FollowerProgress { lag_entries, .. }) = follower.filter(|it| !self.can_take_over_quickly(it)) {
-            return Err(LocalLeaderTransferError::Lagging { node, entries: lag_entries });
+        let Some(follower) = self.validate_transfer_target(node)? else { return Ok(()) };
+        if !self.can_take_over_quickly(&follower) {
+            return Err(LocalLeaderTransferError::Lagging { node, entries: follower.lag_entries });
         }
-        self.hand_over_leadership(node, deadline).await
+        let index = self.applied_index();
+        match timeout_at(deadline, self.wait_for_follower_to_apply(follower.replica, index)).await {
+            Ok(Some(applied)) if index <= applied => self.hand_over_leadership(node, deadline).await,
+            Ok(Some(_)) | Err(_) => Err(LocalLeaderTransferError::Lagging { node, entries: 0 }),
+            Ok(None) => Err(LocalLeaderTransferError::Unreachable { node }),
+        }
     }
 
     /// Like [`Shard::transfer_leadership`], but the target may have to catch up first: for a leader that is leaving
