@@ -304,6 +304,43 @@ fn transfer_to_a_follower_that_still_applies_its_log_is_refused() {
 }
 
 #[test]
+fn replacement_ends_only_when_the_new_replica_has_applied_its_log() {
+    with_hosts(0, |_, fabric| async move {
+        RESIDENT_BYTES.set(0);
+        let hosts = start_limited_hosts(&fabric).await;
+        bootstrap_one_shard(&hosts).await;
+        sleep(PATIENCE).await;
+        let at = hosts.iter().position(|host| replica(host).is_leader()).expect("it has a leader");
+        let (leader, replaced) = (&hosts[at], &hosts[(at + 1) % 3]);
+        let memory = Some(ProcessMemory::new(LIMIT_BYTES, measure_memory));
+        let new = start_fresh_host(&fabric, 3, SimHostOptions { memory, ..SimHostOptions::default() }).await;
+        // Leaves time to slow the new replica before its leader hears from it.
+        for old in ["m0", "m1", "m2"] {
+            fabric.set_link_delay("m3", old, Duration::from_millis(150));
+        }
+        let replace = changes::MembershipChangeRequest::Replace { node: replaced.node.id(), peer: host_address(3) };
+        let operation = leader.begin_change(&replace).await.expect("the new node is free");
+        let has_slots = |shard: Shard| shard.read_applied_state().state.owns_all_slots();
+        let copied = async {
+            while !new.node.inner.replicas.get(SHARD).is_some_and(has_slots) {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(3 * PATIENCE, copied).await.expect("the new node gets a replica");
+        let _view = replica(&new).read_applied_state().state.clone();
+        RESIDENT_BYTES.set(15 << 20);
+        for number in 0..100 {
+            leader.put(number).await.expect("the old replicas serve");
+        }
+        let written = replica(leader).read_applied_state().position;
+        leader.wait_for_operation(operation).await;
+        // The new replica may lag by as much as it applies in a moment.
+        sleep(Duration::from_secs(1)).await;
+        assert!(written <= replica(&new).read_applied_state().position, "the new replica has not caught up");
+    });
+}
+
+#[test]
 fn large_write_waits_for_room_in_the_process_and_small_ones_go_on() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_hosts_with_data_limit(&fabric).await;
