@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   learner     new replicas receive all data, and do not vote yet
-//!     |         wait: they are caught up, and a majority of old and new answers
+//!     |         wait: they have applied the log, and a majority of old and new answers
 //!   joint       what is committed needs a majority of the old voters and one of the new
 //!     |
 //!   uniform     the new voters alone; then replicas that are no longer wanted are removed
@@ -58,6 +58,8 @@ pub enum MembershipStepResult {
     AwaitsReplica {
         replica: ReplicaId,
         matched_index: Option<u64>,
+        /// The last entry that it has applied, if it has been asked.
+        applied_index: Option<u64>,
     },
 }
 
@@ -144,6 +146,9 @@ impl Shard {
                 if let Some(waits) = self.voter_change_blocker(seen, wanted) {
                     return Ok(waits);
                 }
+                if let Some(waits) = self.wait_for_new_voters_to_apply(seen, wanted).await {
+                    return Ok(waits);
+                }
                 let next = match seen.voters_unless_joint() {
                     // No voter stays that could take over, as in a cluster of one node. So both sets vote for a while.
                     Some(old) if old.is_disjoint(&wanted.voters) => &old | &wanted.voters,
@@ -197,12 +202,35 @@ impl Shard {
             // A few entries may be all of a short log, and stand for a large snapshot: so it needs the one that added it.
             let is_member = seen.stored.log_id().as_ref().map(|added| added.index) <= matched_index;
             if !is_member || !follower.is_some_and(|it| self.is_follower_responsive(it) && it.is_caught_up()) {
-                return Some(MembershipStepResult::AwaitsReplica { replica: *replica, matched_index });
+                return Some(MembershipStepResult::AwaitsReplica {
+                    replica: *replica,
+                    matched_index,
+                    applied_index: None,
+                });
             }
         }
         let lacks_majority = |set: &BTreeSet<ReplicaId>| set.iter().filter(|it| responses(it)).count() <= set.len() / 2;
         let lacking = old.iter().chain([&wanted.voters]).find(|set| lacks_majority(set));
         lacking.map(|set| MembershipStepResult::Blocked(format!("no majority of {} responds", format_replica_ids(set))))
+    }
+
+    /// Waits briefly until the future voters have applied what they have stored. With a vote, one could be elected, and
+    /// the change would end although it cannot serve yet.
+    async fn wait_for_new_voters_to_apply(
+        &self,
+        seen: &EffectiveMembership,
+        wanted: &TargetMembership,
+    ) -> Option<MembershipStepResult> {
+        let (old, index) = (seen.voter_sets(), self.applied_index());
+        for FollowerProgress { replica, matched_index, .. } in self.followers()? {
+            if wanted.voters.contains(&replica) && !old.iter().any(|set| set.contains(&replica)) {
+                let applied_index = self.wait_for_follower_to_apply(replica, index).await;
+                if applied_index < Some(index) {
+                    return Some(MembershipStepResult::AwaitsReplica { replica, matched_index, applied_index });
+                }
+            }
+        }
+        None
     }
 
     async fn hand_leadership_to_kept_voter(

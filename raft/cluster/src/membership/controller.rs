@@ -244,7 +244,7 @@ impl MetaLeaderMembershipDriver<'_> {
     }
 
     /// Whether every reachable node that is not degraded is ready as of `meta_index`. A new replica gets its vote once
-    /// it has the log's entries, which it may not have applied yet.
+    /// it has applied its log, but its node is ready only when the leader has confirmed that to it.
     fn are_nodes_ready(&self, cluster_state: &PlacementFacts, meta_index: u64) -> bool {
         let mut sound = cluster_state.reachable.difference(&cluster_state.degraded);
         sound.all(|node| self.membership.monitor.is_ready_as_of(*node, meta_index))

@@ -18,6 +18,7 @@ use crate::status::work::describe_work;
 pub(super) struct AwaitedCopy {
     replica: ReplicaId,
     matched_index: Option<u64>,
+    applied_index: Option<u64>,
     advanced_at: Instant,
 }
 
@@ -29,7 +30,7 @@ impl LocalMembershipReconciler {
         shard: &Shard,
         before: Option<AwaitedCopy>,
         replica: ReplicaId,
-        matched_index: Option<u64>,
+        (matched_index, applied_index): (Option<u64>, Option<u64>),
     ) -> Option<AwaitedCopy> {
         let (id, me, target) = (shard.group().shard, self.ctx.node_id(), replica.node());
         let work = [target, me].map(|node| Some((node, self.monitor.work_of(node, id)?)));
@@ -38,8 +39,14 @@ impl LocalMembershipReconciler {
         let is_cause = |node, step| node == target || step == WorkStep::Opening;
         let stalled = work.clone().find(|(node, it)| it.is_stalled && is_cause(*node, it.step));
         let is_advancing = work.clone().any(|(_, it)| !it.is_stalled);
-        let unchanged = before.filter(|it| it.replica == replica && matched_index <= it.matched_index && !is_advancing);
-        let copy = unchanged.unwrap_or_else(|| AwaitedCopy { replica, matched_index, advanced_at: Instant::now() });
+        let is_no_further = |it: &AwaitedCopy| matched_index <= it.matched_index && applied_index <= it.applied_index;
+        let unchanged = before.filter(|it| it.replica == replica && is_no_further(it) && !is_advancing);
+        let copy = unchanged.unwrap_or_else(|| AwaitedCopy {
+            replica,
+            matched_index,
+            applied_index,
+            advanced_at: Instant::now(),
+        });
         let (culprit, why) = match stalled {
             Some((node, work)) => (node, describe_work(node, work)),
             None if copy.advanced_at.elapsed() < limits::WORK_STALL_TIME => return Some(copy),

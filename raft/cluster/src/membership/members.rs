@@ -93,8 +93,8 @@ pub(super) async fn run_raft_membership_reconciler(membership: &LocalMembershipR
             }
         };
         let earlier = copy.take();
-        if let Ok(MembershipStepResult::AwaitsReplica { replica, matched_index }) = settled {
-            copy = membership.watch_copy(shard, earlier, replica, matched_index).await;
+        if let Ok(MembershipStepResult::AwaitsReplica { replica, matched_index, applied_index }) = settled {
+            copy = membership.watch_copy(shard, earlier, replica, (matched_index, applied_index)).await;
         }
         tokio::select! {
             biased;
