@@ -1,9 +1,10 @@
-//! A node whose disk has stalled still forwards requests, so it needs the cluster map that its replica cannot store.
+//! A node whose disk has stalled still forwards requests, so it needs the cluster map and the leaders of which its
+//! replicas learn nothing.
 
 use steadfast_state::entry::access::{SecretHash, UserDirectory, UserRecord};
 use steadfast_state::entry::eviction::EvictionPolicy;
 
-use super::cross_shard::leader_of;
+use super::cross_shard::{isolate, leader_of};
 use super::*;
 use crate::access::{AuthenticatedCaller, CallerCredential};
 use crate::admin::backup::BackupKind;
@@ -59,5 +60,25 @@ fn settings_and_backups_work_through_a_node_whose_disk_has_stalled() {
         assert!(Instant::now() < until, "the change has waited for the disk");
         assert_eq!([settings.eviction_policy(), healthy.node.settings().eviction_policy()], [policy; 2]);
         assert_eq!(stalled.node.admin().begin_backup(BackupKind::Plain, deadline()).await.err(), None);
+    });
+}
+
+#[test]
+fn write_through_a_node_whose_disk_has_stalled_follows_a_failover() {
+    with_hosts(5, |hosts, fabric| async move {
+        let request = BootstrapRequest { shards: 1, replicas: 5, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
+        hosts[0].node.admin().init_cluster(request, deadline()).await.expect("all are free");
+        sleep(PATIENCE).await;
+        let leader = leader_of(&hosts, SHARD);
+        let stalled = &hosts[(leader + 4) % 5];
+        stalled.machine.disk.set_sync_latency(Duration::from_secs(3_600));
+        stalled.put(0).await.expect("the others are a majority");
+        sleep(Duration::from_secs(2)).await;
+
+        // The write is on its way when the election blocks the replica here.
+        isolate(&fabric, 5, leader);
+        let began = Instant::now();
+        stalled.put(1).await.expect("the next leader takes it");
+        assert!(began.elapsed() < Duration::from_secs(3), "it took {:?}", began.elapsed());
     });
 }
