@@ -81,7 +81,8 @@ impl RequestRouter {
         age_max: Duration,
         deadline: Instant,
     ) -> Option<LogPosition> {
-        if let Some(shard) = &target.local_replica {
+        // The replica may have become blocked since the route was chosen, by the very election that matters.
+        if let Some(shard) = target.local_replica.as_ref().filter(|it| !it.is_blocked()) {
             return shard.leader_position();
         }
         let group = target.group().filter(|_| target.table.cluster_map().release().has(Feature::TaggedWrites))?;
