@@ -156,3 +156,19 @@ async fn oldest_peer_status_report_is_evicted_first() {
     let gone: Vec<_> = nodes.filter(|node| !peer_reports.has_report_from(NodeId(*node))).collect();
     assert_eq!(gone, [101]);
 }
+
+#[test]
+fn longer_timers_are_advised_only_if_no_majority_is_near() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        let wants_timers = |host: &SimHost| {
+            host.node.status().measurements().round_trips.iter().any(|it| it.timers_wanted_ms.is_some())
+        };
+        // One slow link, then one node whose links are slow, then three.
+        for (from, to, is_advised) in [("m0", "m1", false), ("m0", "m2", false), ("m1", "m2", true)] {
+            fabric.set_link_delay(from, to, Duration::from_millis(300));
+            sleep(2 * PATIENCE).await;
+            assert_eq!(hosts.iter().any(wants_timers), is_advised, "after the link from {from} to {to}");
+        }
+    });
+}
