@@ -5,6 +5,7 @@ use std::time::Duration;
 use steadfast_cluster::status::outages::OutageEvent;
 use steadfast_codec::types::{LogTime, NodeId};
 use steadfast_io::transport::peer::PeerHandle;
+use steadfast_raft::node::fitness::{Fitness, Impairment};
 use steadfast_raft::replica::RaftTimers;
 use tokio::time::Instant;
 
@@ -33,7 +34,7 @@ pub struct MeasuredRoundTrip {
     pub peer: NodeId,
     pub duration: Duration,
     /// The heartbeat interval and the bounds of the election timeout that this round trip needs, if the timers in
-    /// effect are too short.
+    /// effect are too short for it, and this node has no majority that is nearer.
     pub timers_wanted_ms: Option<[u128; 3]>,
 }
 
@@ -59,6 +60,16 @@ impl StatusHandle<'_> {
             let timers_wanted_ms = is_too_long.then(|| suggested_timers_ms(duration));
             Some(MeasuredRoundTrip { peer: peer.node_id(), duration, timers_wanted_ms })
         };
+        let peers = ctx.transport().peers();
+        let nodes = peers.len() + 1;
+        let mut round_trips: Vec<_> = peers.into_iter().filter_map(round_trip).collect();
+        let near_nodes = 1 + round_trips.iter().filter(|it| it.timers_wanted_ms.is_none()).count();
+        let is_own_link_slow =
+            matches!(self.fitness(), Fitness::Doubtful(Impairment::Link) | Fitness::Unfit(Impairment::Link));
+        // Leadership moves away from a slow link, whereas longer timers would slow every failover.
+        if nodes / 2 < near_nodes || is_own_link_slow {
+            round_trips.iter_mut().for_each(|it| it.timers_wanted_ms = None);
+        }
         NodeMeasurements {
             syncs,
             time_since_last_mark: self.inner.replicas.marks.time_since_last(),
@@ -67,7 +78,7 @@ impl StatusHandle<'_> {
             is_disk_full: wal.is_disk_full(),
             damage_found: self.inner.membership.scrubber.damage_found(),
             data_bytes: self.inner.replicas.state_bytes(),
-            round_trips: ctx.transport().peers().into_iter().filter_map(round_trip).collect(),
+            round_trips,
             last_backup_at: ctx.routing_table().cluster_map().last_backup_at(),
             holds_upgrade: ctx.directory.is_holding_upgrade(),
         }

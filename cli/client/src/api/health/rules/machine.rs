@@ -54,7 +54,7 @@ pub(super) const ROUND_TRIPS: Check = Check {
             code: "timers-too-short",
             scope: Scope::Log,
             severity: Severity::Warning,
-            when: "a round trip takes over 0.3 of `election_ms_min`; serious from 0.5",
+            when: "a round trip to a majority takes over 0.3 of `election_ms_min`; serious from 0.5",
             what: "round trips are too long for the election timers, so leaders may be lost",
             fix: "move the nodes closer, or set `heartbeat_ms = {heartbeat}`, `election_ms_min = {min}` and \
               `election_ms_max = {max}` on all of them",
