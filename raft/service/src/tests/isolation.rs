@@ -11,7 +11,7 @@ use steadfast_state::entry::call::RedisReply;
 use tokio::time::{Instant, sleep};
 
 use super::cross_shard::{bootstrap, call, count, hosts_of, is_anything_prepared, isolate, leader_of, shard_of};
-use super::{SimHost, SimHostOptions, start_fresh_hosts, with_hosts};
+use super::{SimHost, SimHostOptions, start_fresh_hosts, with_hosts, with_seeded_hosts};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -117,4 +117,31 @@ fn slow_scripts_write_once_and_read_only_ones_log_no_second_run() {
             assert!(position().is_some_and(|it| it.index <= before + 1), "only the brief run may be logged");
         }
     });
+}
+
+// See docs/reference/known-faults.md. The first seed that shows the fault ends the test.
+#[test]
+#[should_panic(expected = "a write across shards has waited over 3 s")]
+fn known_fault_write_across_shards_is_slow_beside_a_node_that_loses_packets() {
+    for seed in 1..=60_u64 {
+        with_seeded_hosts(seed, 3, move |hosts, fabric| async move {
+            let keys = bootstrap(&hosts).await;
+            sleep(7 * SECOND).await;
+            let lossy = usize::try_from(seed % 3).unwrap();
+            let share = if seed.is_multiple_of(2) { 0.15 } else { 0.3 };
+            for other in [1, 2].map(|offset| format!("m{}", (lossy + offset) % 3)) {
+                fabric.set_link_loss(&format!("m{lossy}"), &other, share);
+                fabric.set_link_loss(&other, &format!("m{lossy}"), share);
+            }
+            let until = Instant::now() + 7 * SECOND;
+            while Instant::now() < until {
+                let began = Instant::now();
+                while count(&hosts[(lossy + 1) % 3], &keys).await.is_err() && began.elapsed() <= 3 * SECOND {
+                    sleep(SECOND / 10).await;
+                }
+                assert!(began.elapsed() <= 3 * SECOND, "a write across shards has waited over 3 s with seed {seed}");
+                sleep(SECOND / 10).await;
+            }
+        });
+    }
 }
