@@ -94,6 +94,29 @@ fn http_writes_are_fenced_on_every_shard_and_bad_requests_are_explained() {
 }
 
 #[test]
+fn a_command_under_nested_locks_writes_only_while_all_of_them_hold() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
+    let exit_code_of = |script: String| {
+        let mut shell = Command::new("sh");
+        shell.env("STEADFAST_ENDPOINTS", cluster.nodes[0].http.to_string()).env("s", PROGRAM);
+        shell.args(["-c", &script]).output().expect("it runs").status.code()
+    };
+    // These are the variables of a script that runs on although its lock has ended.
+    let lose_outer = "export $($s lock outer -- env | grep ^STEADFAST_FENCE);";
+    for key in ["a", "b"] {
+        for (before, code) in [
+            ("$s lock outer -- $s elect middle me --".to_owned(), 0),
+            (lose_outer.to_owned(), 4),
+            (format!("{lose_outer} $s lock middle --"), 4),
+            (format!("{lose_outer} env -u STEADFAST_FENCE"), 0),
+            ("STEADFAST_FENCE=of-another-cluster=7".to_owned(), 0),
+        ] {
+            assert_eq!(exit_code_of(format!("{before} $s lock inner -- $s put {key} 1")), Some(code), "{before}");
+        }
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn commands_under_a_lock_take_turns_and_stop_before_it_is_lost() {
     let cluster = ProcessCluster::bootstrap(STEADY);
