@@ -115,6 +115,7 @@ pub struct Client {
     /// The database of its keys. `None`: the server's default.
     db: Option<u8>,
     fence: Option<Fence>,
+    outer_fences: Vec<Fence>,
     /// The session with which the keys that the client writes end.
     session: Option<u64>,
     /// The idempotency key that the caller chose. `None`: writes take keys from `key_pool`.
@@ -168,6 +169,7 @@ impl Client {
             timeout,
             db: None,
             fence: None,
+            outer_fences: Vec::new(),
             session: None,
             idempotency_key: None,
             key_pool: Some(Arc::default()),
@@ -201,6 +203,13 @@ impl Client {
     #[must_use]
     pub fn with_fence(self, fence: Fence) -> Self {
         Self { fence: Some(fence), ..self }
+    }
+
+    /// Returns a client whose [fenced](Self::with_fence) writes also depend on these grants, of which there are at most
+    /// [`api::session::OUTER_FENCES_MAX`]. A cluster checks them once all its nodes run 0.6.
+    #[must_use]
+    pub fn with_outer_fences(self, outer_fences: Vec<Fence>) -> Self {
+        Self { outer_fences, ..self }
     }
 
     /// Returns a client whose writes make their keys ephemeral: they are deleted when this session ends.
@@ -323,7 +332,10 @@ impl Client {
             append_query_parameter(&mut url, "session", &session.to_string());
         }
         let fence = self.fence.as_ref().filter(|_| call.mutates && call.takes_db());
-        let fenced = fence.map(|fence| call.clone().with_header(header::FENCE, &fence.to_string()));
+        let mut fenced = fence.map(|fence| call.clone().with_header(header::FENCE, &fence.to_string()));
+        if !self.outer_fences.is_empty() {
+            fenced = fenced.map(|call| call.with_header(header::OUTER_FENCES, &Fence::join(&self.outer_fences)));
+        }
         let call = fenced.as_ref().unwrap_or(call);
         // Readiness probes are not the caller's requests.
         if let Some(curl) = self.curl.as_ref().filter(|_| call.target != health::READY_PATH) {

@@ -20,7 +20,10 @@ use crate::output::style::OutputFormat;
 
 pub(super) const ENDPOINTS_ENV: &str = "STEADFAST_ENDPOINTS";
 /// The environment variable in which `steadfast lock` passes the lock's name and fencing token to its command.
-pub(super) const FENCE_ENV: &str = "STEADFAST_FENCE";
+const FENCE_ENV: &str = "STEADFAST_FENCE";
+/// The environment variable in which `steadfast lock` passes on the fences of all locks around its command, from the
+/// outermost to its own, and the endpoints at which it got its own: `NAME=TOKEN,...@ENDPOINTS`.
+const FENCE_CHAIN_ENV: &str = "STEADFAST_FENCE_CHAIN";
 
 /// What was read from pipes, by their paths. A pipe gives its content once, but a command may build several clients.
 type PipeContents<T> = Mutex<BTreeMap<Vec<PathBuf>, T>>;
@@ -91,6 +94,13 @@ pub struct GlobalCliOptions {
     pub no_color: bool,
 }
 
+/// What the `steadfast lock` that holds this process's fence has passed on besides.
+pub(super) struct FenceChain {
+    pub(super) outer_fences: Vec<Fence>,
+    /// Whether that command had the endpoints of this one.
+    pub(super) has_same_endpoints: bool,
+}
+
 impl GlobalCliOptions {
     pub fn build_client(&self) -> Result<Client, CliError> {
         let files = LoginFiles::watch(self.token_file.as_deref(), self.ca.as_deref(), self.cert.as_deref());
@@ -102,7 +112,8 @@ impl GlobalCliOptions {
             client = client.with_db(db);
         }
         if let Some(fence) = &self.fence {
-            client = client.with_fence(fence.clone());
+            let outer_fences = self.fence_chain().map(|chain| chain.outer_fences).unwrap_or_default();
+            client = client.with_fence(fence.clone()).with_outer_fences(outer_fences);
         }
         if let Some(session) = self.session {
             client = client.with_session(session);
@@ -114,6 +125,22 @@ impl GlobalCliOptions {
             client = client.showing_curl(self.token_file.clone(), print_stderr);
         }
         Ok(client.reloading(files))
+    }
+
+    /// Returns the chain that ends with this process's fence. Whoever unsets or replaces the fence is rid of the chain.
+    pub(super) fn fence_chain(&self) -> Option<FenceChain> {
+        let text = std::env::var(FENCE_CHAIN_ENV).ok()?;
+        let (fences, endpoints) = text.split_once('@')?;
+        let mut outer_fences = Fence::split(fences).ok()?;
+        outer_fences.pop().filter(|last| Some(last) == self.fence.as_ref())?;
+        Some(FenceChain { outer_fences, has_same_endpoints: endpoints == self.endpoints.join(",") })
+    }
+
+    /// Returns the environment variables that fence the writes of another `steadfast`. The innermost fence comes last.
+    pub(super) fn fence_variables(&self, fences: &[Fence]) -> Vec<(&'static str, String)> {
+        let Some(innermost) = fences.last() else { return Vec::new() };
+        let chain = format!("{}@{}", Fence::join(fences), self.endpoints.join(","));
+        vec![(FENCE_ENV, innermost.to_string()), (FENCE_CHAIN_ENV, chain)]
     }
 
     /// Returns the environment variables with which another `steadfast` connects as this process does.

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use super::args::{parse_session_ttl, parse_wait_duration};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
-use super::stderr::progress_bar;
+use super::stderr::{print_stderr, progress_bar};
 use super::supervise::open_session;
 use super::supervise::{StopSignals, close_session_after, exit_code_for_signal, run_in_session};
-use crate::api::session::SHARED_PERMITS;
+use crate::api::session::{Fence, OUTER_FENCES_MAX, SHARED_PERMITS};
 use crate::client::Client;
 use crate::client::lock::LockOptions;
 use crate::client::session::Session;
@@ -144,13 +144,14 @@ impl GuardedCommand {
     ) -> Result<CliCommandResult, CliError> {
         let options = LockOptions { wait: self.wait.or(self.no_wait.then_some(Duration::ZERO)), ..options };
         let session = open_session(client, self.ttl, options.wait.map(|wait| Instant::now() + wait)).await?;
-        let code = self.acquire_and_run(&session, name, &options, globals).await;
+        let outer_fences = inherited_fences(client, globals).await;
+        let code = self.acquire_and_run((&session, &outer_fences), name, &options, globals).await;
         close_session_after(code, session, globals).await
     }
 
     async fn acquire_and_run(
         &self,
-        session: &Session,
+        (session, outer_fences): (&Session, &[Fence]),
         name: &str,
         options: &LockOptions,
         globals: &GlobalCliOptions,
@@ -164,8 +165,33 @@ impl GuardedCommand {
         };
         waiting.finish_and_clear();
         let lock = lock?.ok_or_else(|| CliError::LockBusy { name: name.to_owned() })?;
-        run_in_session(&self.command, (session, Some(&lock)), signals, globals).await
+        run_in_session(&self.command, (session, Some(&lock)), outer_fences, signals, globals).await
     }
+}
+
+/// Returns the fences of the locks around this process. Those of another cluster would refuse every write in this one,
+/// so they are left out with a warning.
+async fn inherited_fences(client: &Client, globals: &GlobalCliOptions) -> Vec<Fence> {
+    let Some(fence) = &globals.fence else { return Vec::new() };
+    let warn = |lost: &Fence, why: &str| {
+        if !globals.quiet {
+            print_stderr(&format!("warning: the outer lock {lost} does not fence the command's writes: {why}"));
+        }
+    };
+    let chain = globals.fence_chain();
+    if chain.as_ref().is_none_or(|it| !it.has_same_endpoints) {
+        let holders = client.inspect_lock(&fence.lock).await.map(|lock| lock.holders).unwrap_or_default();
+        if holders.iter().all(|holder| holder.fence != Some(fence.token)) {
+            warn(fence, "this cluster does not show it as held");
+            return Vec::new();
+        }
+    }
+    let mut fences = chain.map(|it| it.outer_fences).unwrap_or_default();
+    fences.push(fence.clone());
+    if OUTER_FENCES_MAX < fences.len() {
+        warn(&fences.remove(0), "too many locks are nested");
+    }
+    fences
 }
 
 fn parse_lock_name(text: &str) -> Result<String, &'static str> {

@@ -75,7 +75,7 @@ async fn register(
     session.retry_while_valid(&put).await?;
     let run = async {
         if !command.is_empty() {
-            return run_in_session(command, (session, None), signals, globals).await;
+            return run_in_session(command, (session, None), &[], signals, globals).await;
         }
         tokio::select! {
             biased;

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio::time::{sleep, timeout};
 
 use super::error::CliError;
-use super::globals::{FENCE_ENV, GlobalCliOptions};
+use super::globals::GlobalCliOptions;
 use super::stderr::print_stderr;
 use crate::api::session::Fence;
 use crate::client::lock::Lock;
@@ -90,10 +90,12 @@ pub(super) async fn close_session_after(
     Ok(CliCommandResult::CommandEnded { code: code? })
 }
 
-/// Runs the command `words` under a session, and returns the command's exit code.
+/// Runs the command `words` under a session, and returns the command's exit code. Its writes are fenced by
+/// `outer_fences` and `lock`.
 pub(super) async fn run_in_session(
     words: &[OsString],
     (session, lock): (&Session, Option<&Lock>),
+    outer_fences: &[Fence],
     mut signals: StopSignals,
     globals: &GlobalCliOptions,
 ) -> Result<u8, CliError> {
@@ -105,7 +107,8 @@ pub(super) async fn run_in_session(
         }
     };
     timeout(ttl, recovered).await.or(Err(CliError::SessionLost))?;
-    let mut child = SupervisedChild::spawn(words, lock.map(Lock::fence), globals).map_err(|error| {
+    let fences: Vec<_> = outer_fences.iter().chain(lock.map(Lock::fence)).cloned().collect();
+    let mut child = SupervisedChild::spawn(words, &fences, globals).map_err(|error| {
         CliError::usage(format!("{} cannot be run: {error}", words[0].display()), "check the command after --")
     })?;
     // In a terminal's foreground group, it is suspended together with this process anyway.
@@ -151,13 +154,10 @@ struct SupervisedChild {
 }
 
 impl SupervisedChild {
-    fn spawn(words: &[OsString], fence: Option<&Fence>, globals: &GlobalCliOptions) -> io::Result<Self> {
+    fn spawn(words: &[OsString], fences: &[Fence], globals: &GlobalCliOptions) -> io::Result<Self> {
         let (has_own_group, child_ended) = (!io::stdin().is_terminal(), listen_for(Signal::CHILD));
         let mut command = Command::new(&words[0]);
-        command
-            .args(&words[1..])
-            .envs(fence.map(|fence| (FENCE_ENV, fence.to_string())))
-            .envs(globals.connection_variables());
+        command.args(&words[1..]).envs(globals.fence_variables(fences)).envs(globals.connection_variables());
         if has_own_group {
             command.process_group(0);
         }

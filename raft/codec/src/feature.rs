@@ -187,6 +187,8 @@ features! {
         WaiterCensus,
         /// An idempotency record keeps a reply of any size.
         WholeRecords,
+        /// A fenced write also depends on the locks around that of its fence.
+        OuterFences,
         /// An import builds a collection under a staging key, also across its requests.
         StagedImports,
         /// A scan can leave out ephemeral keys.

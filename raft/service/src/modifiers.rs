@@ -15,6 +15,7 @@ use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner,
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::session::{Fence, SessionCommand, SessionId, SessionOperation};
+use steadfast_state::permissions::CommandPermission;
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime;
 use tokio::time::Instant;
@@ -31,6 +32,8 @@ const RECORD_OVERHEAD_BYTES: usize = 128;
 pub struct WriteModifiers {
     /// The write is refused unless this grant of a lock still holds.
     pub fence: Option<Fence>,
+    /// The grants of the locks around that of `fence`, which must hold too.
+    pub outer_fences: Vec<Fence>,
     /// The written keys are deleted when this session ends.
     pub session: Option<SessionId>,
     pub idempotency_key: Option<IdempotencyKey>,
@@ -123,7 +126,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), RequestError> {
         self.require(Feature::WriteModifiers, deadline).await?;
-        let WriteModifiers { fence, session, restore_attempt, .. } =
+        let WriteModifiers { fence, outer_fences, session, restore_attempt, .. } =
             self.modifiers.as_deref().cloned().unwrap_or_default();
         let mut modifiers = RequestModifiers {
             fence: fence.filter(|_| !Mutant::FenceIgnored.is_enabled()),
@@ -131,6 +134,15 @@ impl Node {
             restore_attempt,
             ..RequestModifiers::default()
         };
+        if modifiers.fence.is_some() && !outer_fences.is_empty() && self.cluster_has(Feature::OuterFences) {
+            // A script may write as a user who knows nothing of the outer locks, which is no reason to refuse it.
+            let rights = self.caller_rights_if_restricted()?;
+            let may_check = |fence: &Fence| {
+                let lock = fence.lock.as_str().as_bytes();
+                rights.as_ref().is_none_or(|it| it.check_access(&CommandPermission::FENCE, [lock]).is_ok())
+            };
+            modifiers.outer_fences = outer_fences.into_iter().filter(may_check).collect();
+        }
         if let Some(session) = session.filter(|_| !Mutant::EphemeralKeyStays.is_enabled()) {
             modifiers.owner = Some(KeyOwner { session, restricted_to: self.restricted_user()? });
         }

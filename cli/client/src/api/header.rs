@@ -32,6 +32,8 @@ pub const EXISTED: &str = "steadfast-existed";
 pub const BATCH_FAILED: &str = "steadfast-batch-failed";
 /// `NAME=TOKEN`: the grant of a lock that a write depends on.
 pub const FENCE: &str = "steadfast-fence";
+/// `NAME=TOKEN,...`: further grants that a write with a [`FENCE`] depends on. Releases before 0.6 ignore it.
+pub const OUTER_FENCES: &str = "steadfast-outer-fences";
 /// A write that is repeated with the same idempotency key takes effect once.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// How a request finds the leader.

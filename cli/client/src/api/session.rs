@@ -158,6 +158,21 @@ pub struct Fence {
     pub token: u64,
 }
 
+/// The most grants that a write names besides its fence.
+pub const OUTER_FENCES_MAX: usize = 16;
+
+impl Fence {
+    /// Returns fences as one text, with commas between them.
+    pub fn join(fences: &[Self]) -> String {
+        fences.iter().map(Self::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    /// Reads what [`Self::join`] returns for one fence or more.
+    pub fn split(text: &str) -> Result<Vec<Self>, InvalidFence> {
+        text.split(',').map(|fence| fence.trim().parse()).collect()
+    }
+}
+
 /// A text is no [`Fence`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a fence is NAME=TOKEN: the name of a lock, and the number that it was granted with")]

@@ -61,7 +61,7 @@ impl UserRights {
         if let Atomicity::Transaction { .. } = request.mode {
             request.conditions.iter().try_for_each(|it| check(CommandPermission::GET, &it.key))?;
         }
-        if let Some(fence) = &request.modifiers().fence {
+        for fence in request.modifiers().fences() {
             self.check_access(&CommandPermission::FENCE, [fence.lock.as_str().as_bytes()])?;
         }
         request.all_commands().try_for_each(|command| match command {

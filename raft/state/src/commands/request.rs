@@ -113,7 +113,7 @@ impl WriteRequest {
     }
 
     pub(crate) fn fence_holds(&self, keyspace: &Keyspace) -> bool {
-        self.modifiers().fence.as_ref().is_none_or(|fence| keyspace.sessions.check_fence(fence).is_ok())
+        self.modifiers().fences().all(|fence| keyspace.sessions.check_fence(fence).is_ok())
     }
 
     pub(crate) fn conditions_hold(&self, keyspace: &Keyspace) -> bool {

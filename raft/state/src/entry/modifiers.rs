@@ -13,6 +13,8 @@ pub struct RequestModifiers {
     pub idempotency: Option<Idempotency>,
     /// Unless this holds, the request is aborted.
     pub fence: Option<Fence>,
+    /// These must hold too. Only a request with a `fence` has any. Since 0.6.
+    pub outer_fences: Vec<Fence>,
     /// The keys that the request writes are deleted when this session ends. Only a coordinator runs such a request.
     pub owner: Option<KeyOwner>,
     /// Whether the request's one command is a put whose key gets a growing suffix. Only a coordinator runs it.
@@ -81,6 +83,7 @@ impl RequestModifiers {
     pub(crate) const NONE: Self = Self {
         idempotency: None,
         fence: None,
+        outer_fences: Vec::new(),
         owner: None,
         is_sequential: false,
         record: None,
@@ -96,6 +99,10 @@ impl RequestModifiers {
 
     pub fn needs_coordinator(&self) -> bool {
         self.owner.is_some() || self.is_sequential
+    }
+
+    pub(crate) fn fences(&self) -> impl Iterator<Item = &Fence> {
+        self.fence.iter().chain(&self.outer_fences)
     }
 
     pub(crate) fn needs_sessions(&self) -> bool {
@@ -116,7 +123,7 @@ impl<T: Default> CustomFieldCodec<T> for InFront {
 
 layout!(struct RequestModifiers {
     idempotency, fence, owner, is_sequential, record, restore_attempt: InFront, direct: InFront,
-    has_slotted_record: InFront
+    has_slotted_record: InFront, outer_fences: InFront
 });
 layout!(struct KeyOwner { session, restricted_to });
 layout!(struct Idempotency { id, sequence, fingerprint, ttl, table_bytes_max });

@@ -469,6 +469,8 @@ fn session_commands_and_records_match_golden_bytes() {
     let id = shard.open();
     let acquire = session_request(Some("u"), acquire_operation("a", id, 2, "v"));
     let fenced = fenced(KeyCommand::Delete(test_key("k")).into(), "a", 7);
+    let mut nested = fenced.clone();
+    nested.modifiers.as_mut().unwrap().outer_fences = vec![Fence { lock: lock_name("b"), token: 5 }];
     let claim = ClaimId { lock: lock_name("a"), session: id, token: 7 };
     let abandon = SessionOperation::Claim { claim, step: ClaimStep::Abandon };
     let abandon = WriteRequest::session(SessionCommand { release: Some(ReleaseVersion::V0_4), ..abandon.into() });
@@ -476,6 +478,7 @@ fn session_commands_and_records_match_golden_bytes() {
         (abandon, "06 00000000 0000 0001 05 02 00000004 00 10 000161 00000000000003e8 0000000000000007 04 0000"),
         (acquire, "06 00000000 0000 0001 05 01 000175 07 000161 00000000000003e8 0002 000176 01 0000"),
         (fenced, "0a 00 01 000161 0000000000000007 00 00 00 02 00 00016b"),
+        (nested, "17 0001 000162 0000000000000005 0a 00 01 000161 0000000000000007 00 00 00 02 00 00016b"),
     ] {
         assert_eq!(request.to_bytes(), unhex(hex));
         assert_eq!(LogCommand::from_bytes(unhex(hex)), Ok(LogCommand::Write(request)));

@@ -1,4 +1,5 @@
-//! What any write of keys may carry: `Steadfast-Fence`, `Idempotency-Key` with `sequence`, and `session`.
+//! What any write of keys may carry: `Steadfast-Fence` with `Steadfast-Outer-Fences`, `Idempotency-Key` with
+//! `sequence`, and `session`.
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName};
@@ -12,6 +13,7 @@ use super::query::{QueryParam, QueryParams};
 use super::route::HttpRoute;
 
 const FENCE: HeaderName = HeaderName::from_static(header::FENCE);
+const OUTER_FENCES: HeaderName = HeaderName::from_static(header::OUTER_FENCES);
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(header::IDEMPOTENCY_KEY);
 
 /// Parses a write's lock fence, idempotency key and session. A route that writes without checking fences refuses a
@@ -28,6 +30,7 @@ pub(super) fn parse_modifiers(route: &HttpRoute, request: &Request) -> Result<Op
     let query = QueryParams::pick(request.uri(), &QueryParam::MODIFIERS)?;
     let modifiers = WriteModifiers {
         fence: parse_fence(headers)?,
+        outer_fences: parse_outer_fences(headers)?,
         session: query.number(QueryParam::Session)?.map(SessionId),
         idempotency_key: parse_idempotency_key(headers, query.number(QueryParam::Sequence)?)?,
         restore_attempt: None,
@@ -39,8 +42,24 @@ fn parse_fence(headers: &HeaderMap) -> Result<Option<Fence>, Box<Problem>> {
     let refuse = |detail: String| ErrorCode::BadFence.with_detail(detail);
     let Some(value) = only_value(headers, &FENCE).map_err(refuse)? else { return Ok(None) };
     let fence = str::from_utf8(value).unwrap_or_default().parse::<session::Fence>();
-    let session::Fence { lock, token } = fence.map_err(|error| refuse(error.to_string()))?;
-    Ok(Some(Fence { lock: LockName::try_from(lock.as_bytes()).map_err(|error| refuse(error.to_string()))?, token }))
+    check_lock_name(&fence.map_err(|error| refuse(error.to_string()))?).map(Some)
+}
+
+fn parse_outer_fences(headers: &HeaderMap) -> Result<Vec<Fence>, Box<Problem>> {
+    let refuse = |detail: String| ErrorCode::BadFence.with_detail(detail);
+    let Some(value) = only_value(headers, &OUTER_FENCES).map_err(refuse)? else { return Ok(Vec::new()) };
+    let fences = session::Fence::split(str::from_utf8(value).unwrap_or_default());
+    let fences = fences.map_err(|error| refuse(error.to_string()))?;
+    if !headers.contains_key(FENCE) || session::OUTER_FENCES_MAX < fences.len() {
+        let count_max = session::OUTER_FENCES_MAX;
+        return Err(refuse(format!("Steadfast-Outer-Fences names up to {count_max} grants beside a Steadfast-Fence")));
+    }
+    fences.iter().map(check_lock_name).collect()
+}
+
+fn check_lock_name(fence: &session::Fence) -> Result<Fence, Box<Problem>> {
+    let lock = LockName::try_from(fence.lock.as_bytes());
+    Ok(Fence { lock: lock.map_err(|error| ErrorCode::BadFence.with_detail(error.to_string()))?, token: fence.token })
 }
 
 pub(super) fn parse_idempotency_key(

@@ -176,8 +176,8 @@ fn describe_body_content(kind: BodyKind, schemas: &mut SchemaGenerator) -> Optio
 fn describe_operation(route: &HttpRoute, schemas: &mut SchemaGenerators) -> Value {
     let mut operation = json!({ "operationId": route.name, "tags": [route_tag(route)], "summary": route.summary });
     if !route.parameters.is_empty() {
-        let modifiers = ["fence", "owner", "idempotency_key", "sequence"].iter().filter(|_| route.takes_modifiers);
-        let each = route.parameters.iter().chain(modifiers);
+        let modifiers = ["fence", "outer_fences", "owner", "idempotency_key", "sequence"];
+        let each = route.parameters.iter().chain(modifiers.iter().filter(|_| route.takes_modifiers));
         operation["parameters"] =
             each.map(|name| json!({ "$ref": format!("#/components/parameters/{name}") })).collect();
     }
@@ -419,6 +419,7 @@ fn session_parameters() -> Value {
         "sequence": parameter("sequence", "query", "A higher one lets the `Idempotency-Key` be used again.", &id),
         "idempotency_key": openapi_pattern_header_param(header::IDEMPOTENCY_KEY, "^.{1,255}$", "A repeat gets the first reply."),
         "fence": openapi_pattern_header_param(header::FENCE, "^.+=[0-9]+$", "Write only while this grant of a lock holds."),
+        "outer_fences": openapi_pattern_header_param(header::OUTER_FENCES, "^.+=[0-9]+$", "Further grants that must hold, with commas between them."),
     })
 }
 

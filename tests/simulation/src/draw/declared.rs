@@ -18,7 +18,8 @@ const EXEMPT: [&str; 25] = [
     "route POST /v1/restore/check",
     "route POST /v1/restore/finish",
     "parameter restore",
-    // These need a real machine.
+    // These need a real machine. Outer fences come from nested processes of `steadfast lock`.
+    "parameter steadfast-outer-fences.",
     "command SYNC ",
     "route POST /v1/follow",
     "route GET /v1/dev/",

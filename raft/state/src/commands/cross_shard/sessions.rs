@@ -45,13 +45,13 @@ impl CrossShardKeyspace {
         &mut self,
         request: &'a WriteRequest,
     ) -> Result<ResolvedRequest<'a>, CrossShardStepError> {
-        let RequestModifiers { fence, owner, is_sequential, .. } = request.modifiers();
+        let RequestModifiers { owner, is_sequential, .. } = request.modifiers();
         let marking = owner.as_ref().filter(|_| self.keys_name_owners());
         self.writing_for = marking.map(|owner| (owner.session, BTreeSet::new()));
-        if let Some(fence) = fence
-            && !self.fence_holds(fence)?
-        {
-            return Err(CrossShardStepError::Session(SessionError::Fenced));
+        for fence in request.modifiers().fences() {
+            if !self.fence_holds(fence)? {
+                return Err(CrossShardStepError::Session(SessionError::Fenced));
+            }
         }
         let (mut request, mut suffix) = (Cow::Borrowed(request), None);
         if *is_sequential && let [KeyCommand::Put { key, .. }] = &mut request.to_mut().commands[..] {

@@ -16,6 +16,7 @@
 //!   of a restore 20 | attempt u64 | then as modified, without its tag. Since 0.4
 //!   direct       21 | role | a transaction or a batch. Since 0.4
 //!   slotted      22 | then as modified, without its tag: its idempotency record names its slot. Since 0.5
+//!   nested       23 | outer fences u16 | fence ... | a request that is modified, of a restore, or slotted. Since 0.6
 //! ```
 //!
 //! A field that a later release adds to requests goes under a new tag in front of one of these forms, as modifiers do.
@@ -45,6 +46,7 @@ const MODIFIED: u8 = 10;
 const OF_RESTORE: u8 = 20;
 const DIRECT: u8 = 21;
 const SLOTTED: u8 = 22;
+const NESTED: u8 = 23;
 
 /// Set in the number of watched keys of a batch that ends with rights.
 const HAS_RIGHTS: usize = 1 << 15;
@@ -94,6 +96,9 @@ impl Encode for WriteRequest {
         }
         out.assert_encodable(|| is_encodable_in_its_mode(self), "shape of a request");
         if let Some(modifiers) = &self.modifiers {
+            if !modifiers.outer_fences.is_empty() {
+                (NESTED, &modifiers.outer_fences).put(out);
+            }
             match (&modifiers.direct, modifiers.restore_attempt) {
                 (Some(role), _) => (DIRECT, role).put(out),
                 (None, None) if modifiers.has_slotted_record => (SLOTTED, modifiers).put(out),
@@ -126,7 +131,7 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
         BATCH => decode_batch(input),
         UPLOAD => decode_upload(input),
         MODIFIED => match input.read()? {
-            (_, tag @ (UPLOAD | MODIFIED | OF_RESTORE | DIRECT | SLOTTED)) => {
+            (_, tag @ (UPLOAD | MODIFIED | OF_RESTORE | DIRECT | SLOTTED | NESTED)) => {
                 Err(DecodeError::UnknownTag { what: "modified command", tag })
             }
             (modifiers, tag) => Ok(WriteRequest { modifiers: Some(modifiers), ..decode_write_request(tag, input)? }),
@@ -141,6 +146,14 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
             request.modifiers.get_or_insert_default().has_slotted_record = true;
             Ok(request)
         }
+        NESTED => match input.read()? {
+            (outer_fences, tag @ (MODIFIED | OF_RESTORE | SLOTTED)) => {
+                let mut request = decode_write_request(tag, input)?;
+                request.modifiers.get_or_insert_default().outer_fences = outer_fences;
+                Ok(request)
+            }
+            (_, tag) => Err(DecodeError::UnknownTag { what: "command under nested locks", tag }),
+        },
         DIRECT => match input.read()? {
             (role, tag @ (TRANSACTION | BATCH)) => {
                 let modifiers = RequestModifiers { direct: Some(role), ..RequestModifiers::NONE }.boxed();
