@@ -306,6 +306,25 @@ fn idle_counts_empty_claims_and_holds_in_transactions() {
     });
 }
 
+/// Returns the `idle` of the group's consumer, as node 1 reports it.
+async fn consumer_idle_ms(nodes: &RedisTestNodes, command: &str) -> u64 {
+    let info = nodes.ask(1, command).await;
+    info.split_once("idle :").unwrap().1.split(' ').next().unwrap().parse().unwrap()
+}
+
+#[test]
+fn idle_counts_the_empty_reads_and_claims_of_scripts() {
+    with_nodes(3, 1, async |nodes| {
+        nodes.ask(0, "XGROUP CREATE s g 0 MKSTREAM\r\nXGROUP CREATECONSUMER s g c").await;
+        for poll in ["xreadgroup GROUP g c STREAMS s >", "XAUTOCLAIM s g c 0 0", "XCLAIM s g c 0 1"] {
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(nodes.ask(0, &format!("EVAL \"redis.call(unpack(ARGV)) return 1\" 1 s {poll}")).await, ":1");
+            let idle_ms = consumer_idle_ms(&nodes, "XINFO CONSUMERS s g").await;
+            assert!(idle_ms < 1_000, "after {poll}: {idle_ms} ms");
+        }
+    });
+}
+
 #[test]
 fn the_audit_log_names_the_databases_of_each_swap() {
     with_nodes(3, 1, async |nodes| {
