@@ -1,10 +1,12 @@
-//! Collects the commands that a script runs, for `MONITOR` and the audit log. Only the leader that runs it sees them.
+//! Collects the commands that a script runs, for `MONITOR`, the audit log and the idle times of consumers. Only the
+//! leader that runs it sees them.
 
 use bytes::Bytes;
 use steadfast_codec::types::Database;
 
+use super::CommandSpec;
 use super::key::keyspace::KeyspaceCommand;
-use crate::entry::call::{RedisReply, ReportedCalls, ScriptCall};
+use crate::entry::call::{RedisCall, RedisReply, ReportedCalls, ScriptCall};
 
 /// Most bytes that the scripts of a batch report. Beyond them, each script reports only its first audited command.
 const BYTES_MAX: usize = 1 << 20;
@@ -23,6 +25,17 @@ impl ScriptCall {
     pub fn audit_action(&self) -> Option<&'static str> {
         audit_action(self.words.first()?)
     }
+
+    /// Returns the command as a call, if it is a consumer's read or claim.
+    pub fn to_poll(&self) -> Option<RedisCall> {
+        let (name, args) = self.words.split_first().filter(|(name, _)| is_poll(name))?;
+        let ((operation, _), db) = (CommandSpec::by_name(name)?, Database::new(self.db)?);
+        Some(RedisCall::in_db(operation, db, args.to_vec()))
+    }
+}
+
+fn is_poll(name: &[u8]) -> bool {
+    ["XREADGROUP", "XCLAIM", "XAUTOCLAIM"].iter().any(|poll| name.eq_ignore_ascii_case(poll.as_bytes()))
 }
 
 fn audit_action(name: &[u8]) -> Option<&'static str> {
@@ -37,6 +50,7 @@ impl ScriptCallLog {
         let is_wanted = match self.wanted {
             ReportedCalls::None => false,
             ReportedCalls::All if has_room => true,
+            ReportedCalls::Audited if has_room && is_poll(name) => true,
             ReportedCalls::All | ReportedCalls::Audited => {
                 audit_action(name).is_some() && (has_room || self.calls.iter().all(|it| it.audit_action().is_none()))
             }

@@ -123,7 +123,7 @@ layout!(struct ScriptCall { db, words: LIST32 });
 pub enum ReportedCalls {
     #[default]
     None = 0,
-    /// Those that the audit log records: flushes and swaps.
+    /// Flushes and swaps, which the audit log records, and the reads and claims of consumers, which reset their `idle`.
     Audited = 1,
     All = 2,
 }
