@@ -217,9 +217,11 @@ mod tests {
     use std::future::{pending, ready};
 
     use steadfast_state::commands::CommandSpec;
-    use steadfast_state::entry::call::RedisCall;
+    use steadfast_state::commands::script::ScriptScratchKeyspace;
+    use steadfast_state::entry::call::{RedisCall, RedisReply};
     use steadfast_state::entry::reply::KeyCommandResult;
     use steadfast_state::entry::request::BatchExecutionContext;
+    use steadfast_state::keyspace::Keyspace;
 
     use super::*;
 
@@ -255,6 +257,29 @@ mod tests {
         let control = TrialControl { short_time: None, interrupt: Arc::default() };
         assert!(control.interrupt.kill());
         assert_eq!(control.supervise(sleep(SECOND), ready(())).await, Some(()));
+    }
+
+    /// Returns the result of an attempt of the batch's first script.
+    fn run_first_script(runner: &ScriptRunner, batch: &WriteRequest) -> Result<RedisReply, Failure> {
+        let stage = ScriptScratchKeyspace::new(Keyspace::default(), batch.batch_options().unwrap());
+        let (script, mut run) = (batch.calls().next().unwrap().as_script().unwrap(), runner.for_batch(None));
+        run(&script, stage).0
+    }
+
+    fn script_batch(seed: u64) -> WriteRequest {
+        let (eval, _) = CommandSpec::by_name(b"EVAL").unwrap();
+        let options = BatchExecutionContext { release: ReleaseVersion::LATEST, seed, ..Default::default() };
+        WriteRequest::batch(Vec::new(), [RedisCall::new(eval, vec!["return 1".into(), "0".into()])], options)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn killed_script_does_not_start_again_when_its_request_is_resent() {
+        let (runner, killed) = (ScriptRunner::default(), script_batch(100));
+        let trial = runner.trial_of(&killed, Instant::now() + SECOND);
+        runner.kill_slow_scripts();
+        drop(trial);
+        assert_eq!(run_first_script(&runner, &killed), Err(KILLED));
+        assert_ne!(run_first_script(&runner, &script_batch(200)), Err(KILLED), "another request has the same text");
     }
 
     #[test]
