@@ -183,6 +183,8 @@ features! {
         RecordedNotifyFlags,
         /// A script's reply names the commands that it has run, for `MONITOR` and the audit log.
         ScriptCalls,
+        /// All nodes learn which scripts were killed, so that no later leader starts them again.
+        LastingKills,
         /// Nodes tell each other which keys their blocked clients wait for.
         WaiterCensus,
         /// An idempotency record keeps a reply of any size.

@@ -34,7 +34,7 @@ use steadfast_raft::routing::confirm::CONFIRM_LEADERSHIP;
 use steadfast_raft::routing::final_outcome::FINAL_OUTCOME;
 
 use super::census::Census;
-use super::commands::scripts::{SCRIPT_CACHE, SCRIPT_KILL};
+use super::commands::scripts::{LASTING_KILL, SCRIPT_CACHE, SCRIPT_KILL};
 use super::events::pubsub::census::SUBSCRIBER_COUNTS;
 use super::events::pubsub::notifications::{NOTIFY_FLAGS, NotifySetting};
 use super::events::pubsub::pieces::PUBLISH;
@@ -170,6 +170,7 @@ impl NodeInner {
             Kind::FinalOutcome => FINAL_OUTCOME.serve(body, move |it| ready(Ok(self.router.final_outcome_here(it)))),
             Kind::ScriptCache => SCRIPT_CACHE.serve(body, move |it| ready(Ok(self.scripts.handle_peer_request(it)))),
             Kind::ScriptKill => SCRIPT_KILL.serve(body, move |()| ready(Ok(self.kill_slow_scripts()))),
+            Kind::LastingKill => LASTING_KILL.serve(body, move |it| ready(Ok(self.kill_scripts(&it)))),
             Kind::CacheMemoryLimit => CACHE_MEMORY_LIMIT.serve(body, move |()| {
                 ready(Ok(self.memory_bytes_max().map(|bytes| bytes + self.ctx.config.settings.lendable_bytes)))
             }),
@@ -200,7 +201,13 @@ impl NodeInner {
     }
 
     fn kill_slow_scripts(&self) -> bool {
-        self.replicas.script_runner.kill_slow_scripts()
+        !self.replicas.script_runner.kill_slow_scripts().is_empty()
+    }
+
+    fn kill_scripts(&self, Repeated(ids): &Repeated<u64>) -> Repeated<u64> {
+        let runner = &self.replicas.script_runner;
+        runner.kill_scripts(ids);
+        Repeated(if ids.is_empty() { runner.kill_slow_scripts() } else { Vec::new() })
     }
 
     fn memory_bytes_max(&self) -> Option<u64> {

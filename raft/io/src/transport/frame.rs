@@ -156,6 +156,12 @@ pub enum PeerRequestKind {
 
 impl PeerRequestKind {
     pub const ALL: [Self; 49] = [
+    /// Ends scripts, and tells which they were.
+    LastingKill = 66,
+}
+
+impl PeerRequestKind {
+    pub const ALL: [Self; 48] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -206,6 +212,7 @@ impl PeerRequestKind {
         Self::SizedMemoryBudget,
         Self::FetchMap,
         Self::AwaitApplied,
+        Self::LastingKill,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

@@ -42,6 +42,11 @@ pub(crate) const SCRIPT_CACHE: PeerCall<ScriptRequest, Repeated<CachedScript>> =
 pub(crate) const SCRIPT_KILL: PeerCall<(), bool> =
     PeerCall::new(PeerRequestKind::ScriptKill).needs(Feature::SlowScripts).timeout(PEER_TIMEOUT);
 
+/// Ends the scripts with these ids, also if they have yet to start. Without ids, it ends the peer's slow scripts, and
+/// the response has their ids.
+pub(crate) const LASTING_KILL: PeerCall<Repeated<u64>, Repeated<u64>> =
+    PeerCall::new(PeerRequestKind::LastingKill).needs(Feature::LastingKills).timeout(PEER_TIMEOUT);
+
 /// How long a command on the script cache waits for peers that do not answer.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The longest script that is shared with peers. Longer ones would delay Raft's messages.
@@ -173,9 +178,21 @@ impl<'a> CommandsHandle<'a> {
     /// Ends the scripts that have outlasted their brief run, on all reachable nodes. They change nothing.
     pub fn kill_scripts(self) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
-            let has_killed_here = self.inner.replicas.script_runner.kill_slow_scripts();
-            let responses: Vec<_> = self.inner.ctx.transport().call_all(SCRIPT_KILL, &()).collect().await;
-            if has_killed_here || responses.contains(&Ok(true)) { Ok(()) } else { Err(NOT_BUSY) }
+            let (runner, transport) = (&self.inner.replicas.script_runner, self.inner.ctx.transport());
+            let mut ids = runner.kill_slow_scripts();
+            if !self.node.cluster_has(Feature::LastingKills) {
+                let responses: Vec<_> = transport.call_all(SCRIPT_KILL, &()).collect().await;
+                return if !ids.is_empty() || responses.contains(&Ok(true)) { Ok(()) } else { Err(NOT_BUSY) };
+            }
+            let responses: Vec<_> = transport.call_all(LASTING_KILL, &Repeated(Vec::new())).collect().await;
+            ids.extend(responses.into_iter().flatten().flat_map(|killed| killed.0));
+            if ids.is_empty() {
+                return Err(NOT_BUSY);
+            }
+            // A script's leader may fail before it has answered, and any node may be the next.
+            runner.kill_scripts(&ids);
+            transport.call_all(LASTING_KILL, &Repeated(ids)).count().await;
+            Ok(())
         })
     }
 

@@ -19,6 +19,7 @@ use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::meta::ClusterMap;
 
 use crate::census::CensusUpdate;
+use crate::commands::scripts::LASTING_KILL;
 use crate::events::pubsub::SubscriptionKind;
 use crate::events::pubsub::census::{SUBSCRIBER_COUNTS, SubscriberCount};
 use crate::events::pubsub::notifications::{NOTIFY_FLAGS, NotifyFlags, NotifySetting};
@@ -85,6 +86,7 @@ fn calls_about_the_cluster_have_stable_bytes() {
 fn calls_for_clients_have_stable_bytes() {
     let raw = |text: &'static str| RawBody(text.into());
     assert_bytes(CURSOR_LOOKUP, &7, &ResumeKey(Some("k".into())), "2b | 01 0000000000000007 | 01 0001 6b");
+    assert_bytes(LASTING_KILL, &Repeated(vec![1]), &Repeated(vec![2]), "42 | 0000000000000001 | 0000000000000002");
     assert_bytes(INSPECT_HTTP, &raw("a"), &raw("b"), "2f | 61 | 62");
     assert_bytes(INSPECT_REDIS_CLIENTS, &raw("a"), &raw("b"), "30 | 61 | 62");
     assert_bytes(PUBLISH, &raw("a"), &Repeated(vec![1, 2]), "26 | 61 | 00000001 00000002");

@@ -6,6 +6,7 @@
 //!                                                      +--> too slow for the request's deadline: the sender extends that
 //! ```
 
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -35,6 +36,8 @@ const COMMIT_TIME: Duration = Duration::from_secs(1);
 /// A trial that cannot have the full time gets 1/N of what its request has left: the script runs again, and then each
 /// replica applies its writes.
 const SHORT_TRIAL_DIVISOR: u32 = 4;
+/// How many killed scripts a node remembers. Each matters only until its request's deadline.
+const KILLED_SCRIPTS_MAX: usize = 256;
 
 /// A node's limits on scripts, and its slow scripts that are running. Clones share state.
 #[derive(Clone, Debug, Default)]
@@ -43,8 +46,16 @@ pub struct ScriptRunner {
     headroom: MemoryHeadroom,
     host: Arc<ScriptHost>,
     running: Arc<RunningScripts>,
+    kills: Arc<Mutex<ScriptKills>>,
+}
+
+/// Scripts by their [ids](steadfast_state::commands::script::ScriptScratchKeyspace::script_id).
+#[derive(Debug, Default)]
+struct ScriptKills {
     /// For each script that has outlasted its brief run, what kills it.
-    killable: Arc<Mutex<Vec<Weak<ScriptInterrupt>>>>,
+    killable: Vec<(u64, Weak<ScriptInterrupt>)>,
+    /// The scripts that were last killed on any node. A request whose leader has changed is sent again.
+    killed: VecDeque<u64>,
 }
 
 /// Each running script holds a clone of the reference.
@@ -93,6 +104,13 @@ impl ScriptRunner {
             if budget.is_exhausted() {
                 return (Err(BUSY), stage);
             }
+            let interrupt = match &trial {
+                Some(trial) => Some(Arc::clone(&trial.interrupt)),
+                None => (!stage.has_brief_time_limit()).then(Arc::default),
+            };
+            if !runner.admit(stage.script_id, interrupt.as_ref()) {
+                return (Err(KILLED), stage);
+            }
             let limits = runner.limits_at(stage.release());
             let running = Arc::clone(&runner.running.0);
             // The runner's own reference leaves a share to all else that the node does.
@@ -104,10 +122,6 @@ impl ScriptRunner {
                 ..limits
             });
             stage.set_host(&runner.host);
-            let interrupt = match &trial {
-                Some(trial) => Some(Arc::clone(&trial.interrupt)),
-                None => (!stage.has_brief_time_limit()).then(|| runner.register()),
-            };
             let (result, stage) = steadfast_lua::run_interruptible_script(script, stage, interrupt);
             let is_limit = |why: &Failure| matches!(why.kind(), FailureKind::Limit | FailureKind::OutOfMemory);
             if share_bytes < limits.bytes_max && result.as_ref().is_err_and(is_limit) {
@@ -118,9 +132,22 @@ impl ScriptRunner {
         })
     }
 
-    /// Ends the scripts that have outlasted their brief run. Returns whether there was one.
-    pub fn kill_slow_scripts(&self) -> bool {
-        0 < self.killable.lock().iter().filter_map(Weak::upgrade).filter(|interrupt| interrupt.kill()).count()
+    /// Ends the scripts that have outlasted their brief run. Returns their ids.
+    pub fn kill_slow_scripts(&self) -> Vec<u64> {
+        let mut kills = self.kills.lock();
+        let killed = kills.killable.iter().filter(|(_, interrupt)| interrupt.upgrade().is_some_and(|it| it.kill()));
+        let ids: Vec<_> = killed.map(|(id, _)| *id).collect();
+        kills.remember(&ids);
+        ids
+    }
+
+    /// Ends these scripts, which another node has killed, and keeps them from starting here.
+    pub fn kill_scripts(&self, ids: &[u64]) {
+        let mut kills = self.kills.lock();
+        for interrupt in kills.killable.iter().filter(|(id, _)| ids.contains(id)).filter_map(|(_, it)| it.upgrade()) {
+            interrupt.kill();
+        }
+        kills.remember(ids);
     }
 
     /// Plans the trial of a batch. Unless the batch runs only there, the trial is no transaction, whose one reply would
@@ -134,18 +161,44 @@ impl ScriptRunner {
         options.script_time = if is_short { ScriptTimeLimit::Brief } else { ScriptTimeLimit::Full };
         options.is_transaction &= is_answer;
         let short_time = is_short.then(|| left / SHORT_TRIAL_DIVISOR);
-        ScriptTrial { batch, control: TrialControl { short_time, interrupt: self.register() } }
+        // A trial can be killed while it waits for its shards. That counts for its first call.
+        let interrupt = Arc::default();
+        self.kills.lock().register(options.seed, &interrupt);
+        ScriptTrial { batch, control: TrialControl { short_time, interrupt } }
     }
 
     fn limits_at(&self, release: ReleaseVersion) -> ScriptLimits {
         if release.has(Feature::SlowScripts) { self.limits } else { ScriptLimits::V0_3 }
     }
 
-    fn register(&self) -> Arc<ScriptInterrupt> {
-        let (interrupt, mut killable) = (Arc::default(), self.killable.lock());
-        killable.retain(|other| 0 < other.strong_count());
-        killable.push(Arc::downgrade(&interrupt));
-        interrupt
+    /// Returns whether a script may start, and lets a kill reach it through `interrupt`.
+    fn admit(&self, id: u64, interrupt: Option<&Arc<ScriptInterrupt>>) -> bool {
+        let mut kills = self.kills.lock();
+        if let Some(interrupt) = interrupt {
+            kills.register(id, interrupt);
+        }
+        !kills.killed.contains(&id)
+    }
+}
+
+impl ScriptKills {
+    /// Notes which script `interrupt` ends from now on: the scripts of a trial share one. Those that follow a kill in
+    /// the same trial are not what was killed.
+    fn register(&mut self, id: u64, interrupt: &Arc<ScriptInterrupt>) {
+        if !interrupt.is_killed() {
+            let interrupt = Arc::downgrade(interrupt);
+            self.killable.retain(|(_, other)| 0 < other.strong_count() && !other.ptr_eq(&interrupt));
+            self.killable.push((id, interrupt));
+        }
+    }
+
+    fn remember(&mut self, ids: &[u64]) {
+        for id in ids {
+            if !self.killed.contains(id) {
+                self.killed.push_front(*id);
+            }
+        }
+        self.killed.truncate(KILLED_SCRIPTS_MAX);
     }
 }
 
@@ -177,8 +230,7 @@ pub(crate) fn can_answer_by_trial(batch: &WriteRequest) -> bool {
     batch.can_run_on_views() && batch.batch_options().is_some_and(|options| options.release.has(Feature::SlowScripts))
 }
 
-/// Returns the answer to a batch of which a kill in its trial has left nothing to do. It needs no entry: if that failed
-/// to commit, the next leader would run the script again.
+/// Returns the answer to a batch of which a kill in its trial has left nothing to do. It needs no entry.
 fn answer_if_killed(batch: &WriteRequest, result: &WriteResult) -> Option<WriteResult> {
     let options = batch.batch_options().filter(|options| options.release.has(Feature::SlowScripts))?;
     let position = result.call_replies().position(|output| output.failure().is_some_and(|why| *why == KILLED))?;
@@ -280,6 +332,16 @@ mod tests {
         drop(trial);
         assert_eq!(run_first_script(&runner, &killed), Err(KILLED));
         assert_ne!(run_first_script(&runner, &script_batch(200)), Err(KILLED), "another request has the same text");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn kill_reaches_the_next_leader_before_or_after_the_request() {
+        let ([first, next], batch) = ([(); 2].map(|()| ScriptRunner::default()), script_batch(100));
+        let trials = [&first, &next].map(|runner| runner.trial_of(&batch, Instant::now() + SECOND));
+        let other = next.trial_of(&script_batch(200), Instant::now() + SECOND);
+        next.kill_scripts(&first.kill_slow_scripts());
+        assert!(trials.iter().all(|trial| trial.control.interrupt.is_killed()) && !other.control.interrupt.is_killed());
+        assert_eq!(run_first_script(&next, &batch), Err(KILLED));
     }
 
     #[test]

@@ -156,6 +156,8 @@ pub(crate) enum ScriptKeyScope {
 /// A copy of a shard's keyspace on which calls run before they are logged.
 #[derive(Debug, Default)]
 pub struct ScriptScratchKeyspace {
+    /// Names the running script alike in each run of its request, at any leader: the batch's seed plus its position.
+    pub script_id: u64,
     /// The copied keyspace. If `shards` is set, it has only the keys of the running nondeterministic operation.
     keyspace: Keyspace,
     /// Set if calls run across shards.
@@ -210,8 +212,8 @@ impl ScriptScratchKeyspace {
         let context = CommandContext { reply_bytes_max: limits::SCRIPT_REPLIES_BYTES_MAX, ..context };
         let (context, unlogged_context) = (Some(context), Some(unlogged_context));
         let (rights, group_slots) = (batch.script_rights.as_deref().cloned(), batch.group_slots.clone());
-        let is_brief = batch.script_time == ScriptTimeLimit::Brief;
-        Self { keyspace, context, unlogged_context, rights, group_slots, is_brief, ..Self::default() }
+        let (is_brief, script_id) = (batch.script_time == ScriptTimeLimit::Brief, batch.seed);
+        Self { keyspace, context, unlogged_context, rights, group_slots, is_brief, script_id, ..Self::default() }
     }
 
     /// Returns a scratch keyspace in which the calls of `batch` run on `shards`. [`ScriptScratchKeyspace::into_shards`]
@@ -710,6 +712,7 @@ impl ScriptScratchKeyspace {
         let whole = self.run_atomically(|stage| {
             let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
             for (at, call) in batch.calls().enumerate() {
+                stage.script_id = options.seed.wrapping_add(at as u64);
                 stage.reads = (options.reports_reads && call.is_lua()).then(BTreeSet::new);
                 let output = match options.script_time.trial_run_failure_of_call(at) {
                     Some(why) => why.clone().into(),
