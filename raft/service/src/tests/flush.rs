@@ -100,6 +100,23 @@ fn flush_that_waits_for_a_shard_holds_up_only_what_may_use_its_database() {
     });
 }
 
+// See Known faults: the flush is one commit of all shards.
+#[test]
+#[should_panic(expected = "a shard with a majority serves database 0")]
+fn known_fault_flush_that_waits_for_a_shard_holds_up_the_others() {
+    with_hosts(5, |hosts, fabric| async move {
+        let keys = fill_and_schedule(&hosts).await;
+        let lost = hosts_of(&hosts, shard_of(&hosts, keys[0]))[..2].to_vec();
+        let served = keys.into_iter().find(|key| !hosts_of(&hosts, shard_of(&hosts, key)).contains(&lost[0]));
+        let key = served.expect("no node has all shards");
+        let node = &hosts[(0..hosts.len()).find(|host| !lost.contains(host)).expect("three are left")].node;
+        lost.iter().for_each(|host| isolate(&fabric, hosts.len(), *host));
+        sleep(2 * DELAY).await;
+        let written = node.keys().write(put_command(key, 2), Instant::now() + PATIENCE).await;
+        assert!(written.is_ok(), "a shard with a majority serves database 0");
+    });
+}
+
 #[test]
 fn flush_does_not_run_again_if_its_coordinator_dies_after_the_decision() {
     with_hosts(3, |mut hosts, _fabric| async move {
