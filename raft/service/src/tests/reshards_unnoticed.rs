@@ -66,6 +66,29 @@ fn a_merge_of_shards_with_different_clocks_keeps_the_time_that_is_left() {
     });
 }
 
+// See Known faults: a bucket's value is a time, which a merge cannot tell from other strings.
+#[test]
+#[should_panic(expected = "a merge refills no bucket")]
+fn known_fault_a_merge_of_shards_with_different_clocks_refills_buckets() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_five(&fabric, 6, 3_600_000).await;
+        let is_ahead = |shard| hosts_of(&hosts, shard).is_superset(&[0, 1].into());
+        let mut neighbours = (1..6).map(|id| [ShardId(id), ShardId(id + 1)]);
+        let shards = neighbours.find(|[lower, upper]| is_ahead(*lower) != is_ahead(*upper)).expect("two differ");
+        let buckets = shards.map(|shard| key_on(&hosts, shard, "bucket"));
+        for bucket in &buckets {
+            call(&hosts[0], &["RATELIMIT", bucket, "1", "1", "600000"]).await.unwrap();
+        }
+        hosts[0].run_change(&Merge { shards }).await;
+        for bucket in &buckets {
+            let Ok(RedisReply::List(reply)) = call(&hosts[0], &["RATELIMIT", bucket, "1", "1", "600000"]).await else {
+                panic!("the bucket cannot be used");
+            };
+            assert_eq!(reply[0], RedisReply::Integer(0), "a merge refills no bucket");
+        }
+    });
+}
+
 #[test]
 fn a_session_ends_on_time_through_splits_and_merges() {
     with_hosts(3, |hosts, _| async move {
