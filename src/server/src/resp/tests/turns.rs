@@ -93,6 +93,22 @@ fn a_pop_behind_a_push_leaves_the_item_to_a_client_that_waits_at_another_node() 
 }
 
 #[test]
+fn a_client_of_several_keys_leaves_an_item_to_an_earlier_client() {
+    with_nodes(3, 1, async |nodes| {
+        for (first_at, second_at) in [(0, 0), (0, 1), (1, 2), (2, 0)] {
+            for (high, low) in [("a", "b"), ("b", "a")] {
+                let mut first = nodes.block(first_at, &format!("BLPOP {high} 0")).await;
+                let mut second = nodes.block(second_at, &format!("BLPOP {high} {low} 0")).await;
+                nodes.ask(0, &format!("MULTI\r\nRPUSH {low} item2\r\nRPUSH {high} item1\r\nEXEC")).await;
+                expect_item(&mut first, 1).await;
+                expect_item(&mut second, 2).await;
+                sleep(APART).await;
+            }
+        }
+    });
+}
+
+#[test]
 fn the_first_client_of_a_node_that_is_cut_off_holds_up_nobody() {
     with_nodes(3, 1, async |nodes| {
         let lost = nodes.leader(0);
