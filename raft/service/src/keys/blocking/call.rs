@@ -164,7 +164,7 @@ impl BlockingCall {
                 // Other clients always came first, or the checks failed.
                 WakeReason::Timeout => return Ok(self.try_pop(self.call.clone()).await?.or(Some(RedisReply::Nil))),
             };
-            match place.start_pop_then_wake_next(self.try_pop_woken_by(&key)).await {
+            match place.start_pop_then_wake_next(self.try_pop_woken_by(&key, place)).await {
                 Ok(None) => self.saw_nothing |= self.wait.keys.len() == 1,
                 Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
                 ended => return ended,
@@ -175,7 +175,7 @@ impl BlockingCall {
     }
 
     /// Runs the call after `key` has got an item. Its other keys may have got some at the same instant.
-    async fn try_pop_woken_by(&mut self, key: &Bytes) -> Result<Option<RedisReply>, RequestError> {
+    async fn try_pop_woken_by(&mut self, key: &Bytes, place: &QueuePlace) -> Result<Option<RedisReply>, RequestError> {
         // Within one shard the whole call costs no more, and keeps the client's turn if earlier ones empty this key.
         let spares_shards =
             || self.takes_from_one_key() && self.wait.keys[0].key == *key && !self.keys_of_other_shards(key).is_empty();
@@ -183,6 +183,7 @@ impl BlockingCall {
         if !is_decisive {
             // Other keys may be unavailable, or have changed their type. That must not keep the client from the rest.
             let mut skipped = self.keys_of_silent_shards(key).await;
+            self.skip_keys_of_earlier_clients(key, place, &mut skipped).await;
             let mut taken = self.try_pop(self.call_without(&skipped)).await;
             if matches!(taken, Ok(Some(RedisReply::Failed(_)))) {
                 self.skip_failing_keys(key, &mut skipped).await;
@@ -210,6 +211,25 @@ impl BlockingCall {
         let answers = join_all(reads).await;
         let silent = shards.into_iter().zip(answers).filter(|(_, answer)| answer.is_err());
         silent.flat_map(|(keys, _)| keys).map(|it| it.key.clone()).collect()
+    }
+
+    /// Adds to `skipped` the keys besides `key` whose items are all due to clients that have waited longer.
+    async fn skip_keys_of_earlier_clients(&self, key: &Bytes, place: &QueuePlace, skipped: &mut BTreeSet<Bytes>) {
+        let others = self.wait.keys.iter().filter(|it| it.key != *key && !skipped.contains(&it.key));
+        let contested: Vec<_> =
+            others.map(|it| (it, place.clients_ahead(it))).filter(|(_, ahead)| 0 < *ahead).collect();
+        if contested.is_empty() {
+            return;
+        }
+        let probes = contested.iter().take(limits::BATCH_CALLS_MAX).map(|(it, _)| it.probe.clone()).collect();
+        let counts = run_probes(&self.queues.node, probes, HINT, self.deadline_for_other_keys()).await;
+        let mut counts = counts.unwrap_or_default().into_iter();
+        for (awaited, ahead) in contested {
+            let items = if let Some(RedisReply::Integer(items)) = counts.next() { items } else { 0 };
+            if usize::try_from(items).unwrap_or(0) <= ahead {
+                skipped.insert(awaited.key.clone());
+            }
+        }
     }
 
     /// Adds to `skipped` the keys besides `key` that fail the call, as far as they can be read soon.

@@ -274,6 +274,11 @@ impl BlockedClientTable {
         is_next.then(|| awaited.key.clone())
     }
 
+    fn has_submitted_pop(&self, number: u64) -> bool {
+        let line = self.turns.get(&number).and_then(|awaited| self.key_queues.get(awaited));
+        line.is_some_and(|line| !line.starting.contains(&number))
+    }
+
     fn wake_next_starting_client(&mut self, number: u64) {
         let line = self.turns.get(&number).and_then(|awaited| self.key_queues.get_mut(awaited));
         if let Some(line) = line
@@ -382,6 +387,17 @@ impl QueuePlace {
             }
             self.wakeup.notified().await;
         }
+    }
+
+    /// Returns how many clients have waited longer for a key, at any node, and have not yet submitted a pop.
+    pub(super) fn clients_ahead(&self, awaited: &AwaitedKey) -> usize {
+        if !awaited.is_consumed() {
+            return 0;
+        }
+        let elsewhere = self.queues.arrivals_elsewhere(awaited).partition_point(|since| *since < self.waiter.since);
+        let all = self.queues.state.lock();
+        let earlier = all.key_queues.get(awaited).into_iter().flat_map(|line| line.waiting.range(..self.number));
+        elsewhere + earlier.take(REPORTED_WAITERS_MAX).filter(|(number, _)| !all.has_submitted_pop(**number)).count()
     }
 
     /// Runs a turn's pop. The first poll submits the pop to its shard, and then the next client's pop may follow.
