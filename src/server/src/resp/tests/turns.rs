@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 use super::nodes::{PATIENCE, RedisTestNodes, with_nodes};
 use super::pops::send_and_wait_until_blocked;
 use super::*;
+use crate::http::in_memory::HttpTestConnection;
 
 /// Clients that arrive further apart than this are served in order.
 const APART: Duration = Duration::from_millis(50);
@@ -104,6 +105,26 @@ fn a_client_of_several_keys_leaves_an_item_to_an_earlier_client() {
                 expect_item(&mut second, 2).await;
                 sleep(APART).await;
             }
+        }
+    });
+}
+
+#[test]
+fn an_http_request_leaves_the_item_to_a_blocked_client() {
+    with_nodes(3, 1, async |nodes| {
+        let leader = nodes.leader(0);
+        let slow = (leader + 1) % 3;
+        nodes.network.set_link_delay(&format!("m{leader}"), &format!("m{slow}"), APART);
+        let requests = [("POST /v1/command", r#"["LPOP", "q"]"#), ("DELETE /v1/kv/q", "")];
+        for (item, (line, body)) in requests.into_iter().enumerate() {
+            let mut waiting = nodes.block(slow, "BLPOP q 0").await;
+            sleep(4 * APART).await;
+            HttpTestConnection::run_without_login(nodes.ports[leader].node.clone(), async |http| {
+                assert_eq!(nodes.ask(leader, &format!("RPUSH q item{item}")).await, ":1");
+                assert!(http.send_request(None, line, body).await.status().is_success());
+            })
+            .await;
+            expect_item(&mut waiting, item).await;
         }
     });
 }
