@@ -116,7 +116,7 @@ impl RedisSession {
             {
                 yields_left -= 1;
                 self.execute_queued_calls(pipeline, wire).await?;
-                self.port.wait_queues.let_waiters_go_first(keys).await;
+                self.port.node.keys().let_waiters_go_first(keys).await;
             }
 
             // Commands on keys are only queued, so that many share a request. Any other runs the queue first.
@@ -168,7 +168,7 @@ impl RedisSession {
     /// Returns the keys of a call whose blocked clients go first, if there are any.
     #[inline]
     pub(super) fn contested_keys(&self, call: &RedisCall) -> Option<ContestedKeys> {
-        self.port.wait_queues.contested_keys(std::slice::from_ref(call), &mut std::iter::empty())
+        self.port.node.keys().contested_keys(std::slice::from_ref(call), &mut std::iter::empty())
     }
 
     /// Waits while `CLIENT PAUSE` holds a request back.

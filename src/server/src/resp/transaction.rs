@@ -162,7 +162,7 @@ impl MultiState {
 
     /// Returns the keys of the open transaction whose blocked clients go first, if there are any.
     pub(super) fn contested_keys(&self, port: &RedisPortState) -> Option<ContestedKeys> {
-        port.wait_queues.contested_keys(&self.queue.as_ref()?.calls, &mut self.watched.keys())
+        port.node.keys().contested_keys(&self.queue.as_ref()?.calls, &mut self.watched.keys())
     }
 
     pub(super) fn is_watching(&self) -> bool {

@@ -15,8 +15,9 @@ use steadfast_state::permissions::AclCategory;
 use tokio::time::{Instant, timeout_at};
 
 use super::probes::run_probes;
-use super::queues::{BlockedClientQueues, PATIENCE, POLL_INTERVAL};
+use super::queues::{PATIENCE, POLL_INTERVAL};
 use super::waiters::{KeyHash, hash_key};
+use crate::keys::KeysHandle;
 
 /// The keys whose waiters go before a command.
 #[derive(Debug)]
@@ -54,14 +55,10 @@ fn competes_with_waiters(call: &RedisCall) -> bool {
     is_about_items && (!operation.is_write() || takes())
 }
 
-impl BlockedClientQueues {
+impl<'a> KeysHandle<'a> {
     /// Returns the keys among those of `calls` and `watched` whose waiters go first, if there are any.
-    pub fn contested_keys(
-        &self,
-        calls: &[RedisCall],
-        watched: &mut dyn Iterator<Item = &Key>,
-    ) -> Option<ContestedKeys> {
-        let census = &self.node.inner.waiters;
+    pub fn contested_keys(self, calls: &[RedisCall], watched: &mut dyn Iterator<Item = &Key>) -> Option<ContestedKeys> {
+        let census = &self.inner.waiters;
         if census.is_empty() {
             return None;
         }
@@ -74,10 +71,11 @@ impl BlockedClientQueues {
     }
 
     /// Waits until the keys have no items for the clients that are waiting now, or those take too long.
-    pub fn let_waiters_go_first(&self, ContestedKeys(keys): ContestedKeys) -> BoxFuture<'_, ()> {
+    pub fn let_waiters_go_first(self, ContestedKeys(keys): ContestedKeys) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let (census, arrived) = (&self.node.inner.waiters, Instant::now());
-            let deadline = arrived + PATIENCE;
+            let (census, arrived) = (&self.inner.waiters, Instant::now());
+            // The probes may be of keys that the caller has no right to read.
+            let (node, deadline) = (self.node.with_full_rights(), arrived + PATIENCE);
             let has_items = |reply: &RedisReply| matches!(reply, RedisReply::Integer(1..));
             while Instant::now() < deadline {
                 let changed = pin!(census.changed.notified());
@@ -87,7 +85,7 @@ impl BlockedClientQueues {
                     return;
                 }
                 // The command reports an outage itself.
-                let counts = run_probes(&self.node, probes, ReadConsistency::Linearizable, deadline).await;
+                let counts = run_probes(&node, probes, ReadConsistency::Linearizable, deadline).await;
                 if !counts.is_ok_and(|counts| counts.iter().any(has_items)) {
                     return;
                 }

@@ -14,7 +14,7 @@ use steadfast_state::entry::reply::{AbortReason, WriteResult};
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::time::Instant;
 
-use super::{condition, request};
+use super::{condition, request, wait};
 use crate::http::problem::ErrorCode;
 use crate::http::query::QueryParam;
 use crate::http::{auth, body};
@@ -87,6 +87,12 @@ pub(in crate::http) async fn write_and_get_ttl_if_bound_hit(
     mut request: WriteRequest,
     deadline: Instant,
 ) -> Result<(ShardResponse<WriteResult>, Option<u64>), RequestError> {
+    let contested = {
+        let mut deleted =
+            request.all_commands().filter(|it| matches!(it, KeyCommand::Delete(_))).filter_map(KeyCommand::key);
+        node.keys().contested_keys(&[], &mut deleted)
+    };
+    wait::let_blocked_clients_go_first(node, contested, deadline).await;
     let written = node.keys().write(&mut request, deadline).await?;
     let Some(key) = key_of_out_of_bounds_incr(&request, &written.body).cloned() else {
         return Ok((written, None));

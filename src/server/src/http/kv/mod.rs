@@ -203,6 +203,8 @@ pub(super) async fn handle_command(
         }
     };
     if call.is_write() {
+        let contested = node.keys().contested_keys(std::slice::from_ref(&call), &mut std::iter::empty());
+        wait::let_blocked_clients_go_first(node, contested, deadline).await;
         if 0 < call.reply_bytes_max() {
             app.capacity.admit_values(deadline).await?;
         }

@@ -1,11 +1,13 @@
-//! `GET /v1/kv/{key}?wait=30s`: long polling until the key exists or, with `If-None-Match`, until it changes.
+//! `GET /v1/kv/{key}?wait=30s`: long polling until the key exists or, with `If-None-Match`, until it changes. Also
+//! the wait of a write for the blocked Redis clients of its keys.
 
 use std::time::Duration;
 
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::{FoundKey, ShardResponse};
 use steadfast_service::Node;
-use steadfast_service::keys::blocking::{LongPollRead, LongPollReadError};
+use steadfast_service::keys::blocking::{ContestedKeys, LongPollRead, LongPollReadError};
+use tokio::time::{Instant, timeout};
 
 use super::condition::ReadPreconditions;
 use crate::listener::DrainSignal;
@@ -38,4 +40,12 @@ pub(super) async fn wait_and_read(
         (known, found) => known.is_some() || found.is_some(),
     };
     node.keys().get_when(wait.as_blocking_read(), &has_changed, Box::pin(draining.wait_for_drain_or_client_eof())).await
+}
+
+/// Lets blocked clients take their items before a write does. The write keeps at least half of its time.
+pub(super) async fn let_blocked_clients_go_first(node: &Node, contested: Option<ContestedKeys>, deadline: Instant) {
+    if let Some(keys) = contested {
+        let wait_max = deadline.saturating_duration_since(Instant::now()) / 2;
+        timeout(wait_max, node.keys().let_waiters_go_first(keys)).await.unwrap_or(());
+    }
 }

@@ -45,7 +45,7 @@ pub(super) async fn handle_exec(
         audited.map(|(index, name, args)| (index, audit.begin_change(&actor, name.to_owned()), args)).collect();
     let reports = session.transaction.take_reports();
     if let Some(keys) = session.transaction.contested_keys(&session.port) {
-        session.port.wait_queues.let_waiters_go_first(keys).await;
+        session.port.node.keys().let_waiters_go_first(keys).await;
     }
     let (started, port) = (Instant::now(), &session.port);
     let crosses_shards = session.transaction.crosses_shards(port);
