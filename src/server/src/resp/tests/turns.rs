@@ -129,6 +129,31 @@ fn an_http_request_leaves_the_item_to_a_blocked_client() {
     });
 }
 
+/// Pushes an item for a client behind a slow link, and returns what a script pops at once.
+async fn pop_by_script_behind_a_push(nodes: &RedisTestNodes, key_count: usize) -> String {
+    let leader = nodes.leader(0);
+    let slow = (leader + 1) % 3;
+    nodes.network.set_link_delay(&format!("m{leader}"), &format!("m{slow}"), APART);
+    let _waiting = nodes.block(slow, "BLPOP q 0").await;
+    sleep(4 * APART).await;
+    assert_eq!(nodes.ask(leader, "RPUSH q item1").await, ":1");
+    nodes.ask(leader, &format!("EVAL \"return redis.call('LPOP', 'q')\" {key_count} q")).await
+}
+
+#[test]
+fn a_script_leaves_the_item_of_a_declared_key_to_a_blocked_client() {
+    with_nodes(3, 1, async |nodes| assert_eq!(pop_by_script_behind_a_push(&nodes, 1).await, "$-1"));
+}
+
+// See Known faults: which other keys a script uses is known only once it runs.
+#[test]
+#[should_panic(expected = "a script has taken a blocked client's item")]
+fn known_fault_a_script_takes_the_item_of_an_undeclared_key() {
+    with_nodes(3, 1, async |nodes| {
+        assert_eq!(pop_by_script_behind_a_push(&nodes, 0).await, "$-1", "a script has taken a blocked client's item");
+    });
+}
+
 #[test]
 fn the_first_client_of_a_node_that_is_cut_off_holds_up_nobody() {
     with_nodes(3, 1, async |nodes| {
