@@ -2,7 +2,8 @@
 //!
 //! Redis serves its waiters in the same step as the push. Here a waiter's pop is a write of its own, which its node
 //! sends only while the client is connected. So a later command on the key waits until those who were there before it
-//! have had their turn. Pushes and scripts never wait, which keeps a producer's latency at one commit.
+//! have had their turn. Pushes never wait, which keeps a producer's latency at one commit. A script may do anything
+//! with the keys that it declares, so it waits for their clients.
 
 use std::pin::pin;
 
@@ -52,7 +53,7 @@ fn competes_with_waiters(call: &RedisCall) -> bool {
                 | "XTRIM"
         ) || operation.name.starts_with("ZREM")
     };
-    is_about_items && (!operation.is_write() || takes())
+    is_about_items && (!operation.is_write() || takes()) || call.is_lua()
 }
 
 impl<'a> KeysHandle<'a> {
