@@ -82,6 +82,20 @@ fn idle_time_grows_until_a_key_is_used() {
 }
 
 #[test]
+fn no_touch_holds_in_transactions() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline("MSET plain 1 watched 1 scripted 1\r\nOBJECT IDLETIME plain\r\nCLIENT NO-TOUCH ON").await;
+        tokio::time::sleep(Duration::from_millis(5_500)).await;
+        client.run_inline("MULTI\r\nGET plain\r\nEXEC").await;
+        let script = "EVAL \"return redis.call('GET', KEYS[1])\" 1 scripted";
+        client.run_inline(&format!("WATCH other\r\nMULTI\r\nGET watched\r\n{script}\r\nEXEC")).await;
+        let asked = "OBJECT IDLETIME plain\r\nOBJECT IDLETIME watched\r\nOBJECT IDLETIME scripted";
+        assert_eq!(client.run_inline(asked).await, ":5 :5 :5");
+    });
+}
+
+#[test]
 fn scores_are_summed_from_the_smallest_set_on_as_in_redis() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
