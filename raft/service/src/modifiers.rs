@@ -11,6 +11,7 @@ use steadfast_lua::sha1_hex;
 use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use steadfast_raft::routing::sessions::check_not_refused;
 use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::call::LookupMode;
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
@@ -284,7 +285,13 @@ fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers, name_script
         *options =
             BatchExecutionContext { release: Feature::WriteModifiers.release(), ..BatchExecutionContext::default() };
         same.conditions.clear();
-        same.commands.iter_mut().for_each(name_script);
+        for command in &mut same.commands {
+            name_script(command);
+            // A repeat may come on a connection without `CLIENT NO-TOUCH`.
+            if let KeyCommand::Call(call) = command {
+                call.lookup_mode = LookupMode::Normal;
+            }
+        }
     }
     let session = modifiers.owner.as_ref().map(|owner| owner.session);
     xxh3_64(&(same, &modifiers.fence, session, modifiers.is_sequential).to_bytes())

@@ -505,13 +505,14 @@ impl RedisSession {
         if operation.keys.last < 0
             && let Some(split) = split_by_slot(&self.port, self.db, (number, operation), &args).transpose()
         {
-            return split.map_or_else(ClassifiedRedisCommand::Refused, ClassifiedRedisCommand::Split);
+            return split.map_or_else(ClassifiedRedisCommand::Refused, |mut split| {
+                split.subcalls.iter_mut().flatten().for_each(|call| call.lookup_mode = self.lookup_mode());
+                ClassifiedRedisCommand::Split(split)
+            });
         }
 
         // Check the arguments now, so that a malformed command never enters the log.
-        let is_no_touch = self.is_no_touch && self.port.node.cluster_has(Feature::KeyLookups);
-        let lookup_mode = if is_no_touch { LookupMode::NoTouch } else { LookupMode::Normal };
-        let call = RedisCall { operation: number, db: self.db, args, lookup_mode };
+        let call = RedisCall { operation: number, db: self.db, args, lookup_mode: self.lookup_mode() };
         let validated = self.port.node.commands().prepare_call(call);
         match validated.and_then(|it| self.check_call_served(&it.call).map(|()| it)) {
             Ok(prepared) if prepared.summary.is_ordinary => ClassifiedRedisCommand::Batched(prepared),
@@ -524,6 +525,12 @@ impl RedisSession {
                 ClassifiedRedisCommand::Refused(why)
             }
         }
+    }
+
+    #[inline]
+    fn lookup_mode(&self) -> LookupMode {
+        let is_no_touch = self.is_no_touch && self.port.node.cluster_has(Feature::KeyLookups);
+        if is_no_touch { LookupMode::NoTouch } else { LookupMode::Normal }
     }
 
     fn show_to_monitors(&self, args: &[Bytes]) {
@@ -689,7 +696,9 @@ impl RedisSession {
             Err(why) if is_error_deferred_to_exec(operation, &args[1..], &why) => Ok(None),
             Err(why) => Err(why),
             // Some clients follow only the redirect of a queued command, and not that of `EXEC`.
-            Ok(call) => self.check_call_served(&call).map(|()| Some(call)),
+            Ok(call) => {
+                self.check_call_served(&call).map(|()| Some(RedisCall { lookup_mode: self.lookup_mode(), ..call }))
+            }
         }
     }
 }

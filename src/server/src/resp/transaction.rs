@@ -440,7 +440,7 @@ fn reparse_queued_fcalls(
         if calls_bytes_max < bytes {
             return Err(too_long_error(node, "request_bytes_max", node.commands().request_limits().request_bytes_max));
         }
-        calls[index] = call;
+        calls[index] = RedisCall { lookup_mode: calls[index].lookup_mode, ..call };
     }
     Ok(())
 }
