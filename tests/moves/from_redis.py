@@ -192,6 +192,7 @@ def slow_consumer(bed: Testbed) -> None:
         consumer.pipeline([["RPUSH", "jobs", "job"], ["BRPOP", "jobs", 0]])
         cut_over = bed.start(ours, "follow", bed.url(redis.port), "--cut-over")
         cut_over.await_words("waiting for 1 consumers")
+        assert "warning: consumers: Redis has run brpop" in cut_over.log.read_text(), "the risk is not named beforehand"
         consumer.ask("HSET", "taken", "job", 1)
     cut_over.expect_end(0, "paused")
     assert reply_of(redis_port(ours), "HGET", "taken", "job") == "1"
