@@ -20,6 +20,7 @@ pub struct MoveFinding {
 enum MoveVerdict {
     Ok,
     Gap,
+    Risk,
     Unknown,
 }
 
@@ -34,6 +35,11 @@ impl MoveFinding {
         Self { topic, verdict: MoveVerdict::Gap, what: what.into(), next: Some(next.into()) }
     }
 
+    /// Some clients could lose something, and nothing shows whether these would.
+    pub fn risk(topic: &'static str, what: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { verdict: MoveVerdict::Risk, ..Self::gap(topic, what, next) }
+    }
+
     /// One side does not tell.
     pub fn unknown(topic: &'static str, what: impl Into<String>, next: impl Into<String>) -> Self {
         Self { verdict: MoveVerdict::Unknown, ..Self::gap(topic, what, next) }
@@ -44,9 +50,9 @@ impl MoveFinding {
         self.verdict == MoveVerdict::Gap
     }
 
-    /// Returns a gap as a warning of a command that goes on.
+    /// Returns a gap or a risk as a warning of a command that goes on.
     pub fn as_warning(&self) -> Option<String> {
-        let next = self.next.as_ref().filter(|_| self.is_gap())?;
+        let next = self.next.as_ref().filter(|_| self.is_gap() || self.verdict == MoveVerdict::Risk)?;
         Some(format!(
             "warning: {}: {}\n  next   {}",
             self.topic,
@@ -61,6 +67,7 @@ pub(super) fn describe_move(source: &str, findings: &[MoveFinding]) -> String {
         let verdict = match verdict {
             MoveVerdict::Ok => "ok",
             MoveVerdict::Gap => "GAP",
+            MoveVerdict::Risk => "!",
             MoveVerdict::Unknown => "?",
         };
         let next = next.iter().map(|next| format!("\n{:>20}  {}", "next", escape_line(next.as_bytes())));

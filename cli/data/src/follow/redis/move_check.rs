@@ -59,6 +59,8 @@ const OPERATORS_COMMANDS: [&str; 22] = [
     "slowlog",
     "sync",
 ];
+/// The commands that take a job which is then stored nowhere. Their blocking forms begin with a `b`.
+const JOB_POPS: [&str; 6] = ["lmpop", "lpop", "rpop", "zmpop", "zpopmax", "zpopmin"];
 
 /// What the masters say of themselves. They are taken to have the settings of the first.
 #[derive(Debug)]
@@ -119,6 +121,7 @@ impl SourceFacts {
             Err(error) => return Err(error),
         };
         findings.push(self.judge_cut_over());
+        findings.extend(judge_consumers(&request.commands));
         Ok(findings)
     }
 
@@ -338,6 +341,19 @@ fn judge_commands(target: &MoveTarget) -> MoveFinding {
         what,
         "change what sends them; after `CONFIG RESETSTAT` at Redis, only new calls count",
     )
+}
+
+/// The statistics also show the consumers that a cut-over cannot see, and do so while there is time to stop them.
+fn judge_consumers(commands: &[String]) -> Option<MoveFinding> {
+    let is_pop = |name: &&str| JOB_POPS.contains(&name.trim_start_matches('b'));
+    let pops = Vec::from_iter(commands.iter().map(String::as_str).filter(is_pop)).join(", ");
+    (!pops.is_empty()).then(|| {
+        MoveFinding::risk(
+            "consumers",
+            format!("Redis has run {pops}, and a cut-over can lose a job that is popped and not yet recorded"),
+            "stop the workers of queues for the cut-over; the producers may go on",
+        )
+    })
 }
 
 /// Checks the command of `--switch` without running it: its syntax, and its program if it has only one.
