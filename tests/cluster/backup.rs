@@ -302,6 +302,22 @@ fn recovery_and_start_say_when_a_node_gets_more_than_its_memory_max() {
 }
 
 #[test]
+fn recovery_heeds_the_limit_of_the_nodes_last_container() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+    let plan_with = |limit: &str| {
+        let settings = format!("echo 'memory_limit = \"{limit}\"' > new.toml");
+        let script = format!("{settings}; steadfast cluster recover --data n1 --config new.toml --plan");
+        let output = expect(&cluster, 0, &script, (0, "memory_max"));
+        output.lines().find(|line| line.contains("The one node")).expect("it names the memory").to_owned()
+    };
+    let as_if_set = plan_with("256MiB");
+    // A test cannot make a container, so it leaves the note that a node in one does.
+    fs::write(cluster.root.path().join("n1/memory-max.container"), format!("{}\n", 256 << 20)).unwrap();
+    assert_eq!(plan_with("4GiB"), as_if_set);
+}
+
+#[test]
 #[ignore = "slow"]
 fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup() {
     let settings = format!("{STEADY}memory_max = \"8MiB\"\n");
