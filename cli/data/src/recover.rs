@@ -18,7 +18,7 @@ use steadfast_cli::output::style::TerminalStyle;
 use steadfast_client::api::units::format_size;
 use steadfast_codec::types::{ClusterId, LogTime, ShardId};
 use steadfast_config::configured_memory_max;
-use steadfast_raft::node::directory::memory_max::read_memory_max;
+use steadfast_raft::node::directory::memory_max::{read_container_limit, read_memory_max};
 use steadfast_raft::node::directory::recovered::{FORMER_DIRECTORY, RecoveredDirectory, move_recovered_files};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::clock::{Clock, SystemClock};
@@ -45,7 +45,7 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
             advice: format!("start the node; to recover again, first move {FORMER_DIRECTORY} out of that directory"),
         });
     }
-    let configured = configured_memory_max(args.config.clone())
+    let configured = configured_memory_max(args.config.clone(), read_container_limit(data))
         .map_err(|error| CliError::usage(error.to_string(), "fix that setting, then repeat the command"))?;
     let memory_bytes_max = configured.or_else(|| read_memory_max(data));
     let cluster = StoppedCluster::open(&args.data, true)?;
@@ -113,10 +113,12 @@ fn check_room(plan: &BackupOutput) -> Result<(), CliError> {
                 format_size(memory_bytes),
                 format_size(max)
             ),
-            advice: "raise memory_limit or memory_max in the node's settings, and name that file with --config, or set \
-                     STEADFAST_MEMORY_LIMIT; or save the data with `steadfast backup --data`, and restore it to a larger \
+            advice:
+                "raise memory_limit or memory_max in the node's settings, and name that file with --config, or set \
+                     STEADFAST_MEMORY_LIMIT; if its container or service has a lower limit, raise that, and start and \
+                     stop the node once; or save the data with `steadfast backup --data`, and restore it to a larger \
                      cluster; or add --allow-eviction"
-                .to_owned(),
+                    .to_owned(),
         });
     }
     Ok(())

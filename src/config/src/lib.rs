@@ -54,10 +54,11 @@ impl ValidatedConfig {
 }
 
 /// Returns the `memory_max` that follows from a settings file and this process's variables, if they set a limit. The
-/// other settings are not checked.
-pub fn configured_memory_max(file: Option<PathBuf>) -> Result<Option<u64>, ConfigError> {
+/// other settings are not checked. `container_bytes` is the cgroup memory limit of the node that is to have them.
+pub fn configured_memory_max(file: Option<PathBuf>, container_bytes: Option<u64>) -> Result<Option<u64>, ConfigError> {
     let layer = ServerFlags { config: file, ..ServerFlags::default() }.merge(std::env::vars_os())?;
-    Sources { layer, container_bytes: None }.memory_max()
+    let container_bytes = container_bytes.filter(|_| layer.memory_limit.is_some());
+    Sources { layer, container_bytes }.memory_max()
 }
 
 impl ServerFlags {

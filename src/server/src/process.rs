@@ -10,7 +10,7 @@ use futures_util::future::{join_all, select_all};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use steadfast_config::ValidatedConfig;
 use steadfast_io::snapshot::SledSnapshotStore;
-use steadfast_raft::node::directory::memory_max::note_memory_max;
+use steadfast_raft::node::directory::memory_max::note_memory_limits;
 use steadfast_raft::node::directory::removed::erase_if_marked;
 use steadfast_raft::node::{NodeConfig, NodeIo};
 use steadfast_service::Node;
@@ -173,7 +173,7 @@ async fn start_node(
     let loading = limit_bytes.map(|limit_bytes| spawn(memory::warn_if_loading_nears(limit_bytes)));
     let node = Node::start(node_config(config.clone()), seams).await;
     let node = node.with_context(|| format!("the node on {} did not start", config.data.display()))?;
-    note_memory_max(&config.data, node.memory_bytes_max());
+    note_memory_limits(&config.data, node.memory_bytes_max(), memory::cgroup_limit_bytes());
     let started = node.clone();
     drop(spawn(async move {
         memory::warn_if_data_exceeds_its_limit(&started).await;
