@@ -77,3 +77,37 @@ impl Catalogue {
         reader.finish().ok()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::process::Command;
+
+    use steadfast_backup::format::FileMark;
+
+    use super::*;
+
+    #[test]
+    fn retention_spares_the_files_that_a_restore_is_reading() {
+        let released = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/0.4.0-stream");
+        let chain = Archive::new(released.as_ref(), None).names(ALL_TIMES).unwrap();
+        let place = tempfile::tempdir().unwrap();
+        let path_of = |name: ArchivedName| place.path().join(name.to_string());
+        let bytes = fs::copy(format!("{released}/{}", chain[0]), path_of(chain[0])).unwrap();
+        // The restore waits at this pipe.
+        assert!(Command::new("mkfifo").arg(path_of(chain[1])).status().unwrap().success());
+        let later =
+            ArchivedName { at_ms: chain[1].at_ms + 1_000, mark: Some(FileMark { id: 1, base: None }), ..chain[0] };
+        fs::copy(path_of(chain[0]), path_of(later)).unwrap();
+        let archive = Archive::new(place.path(), None);
+        let left_by_retention = || archive.trim(later, bytes, 0, &[]).and_then(|_| archive.names(ALL_TIMES)).unwrap();
+        let catalogue = Catalogue::read(archive.clone()).unwrap();
+        let left_meanwhile = std::thread::scope(|scope| {
+            scope.spawn(|| catalogue.open(&chain).unwrap_err());
+            let _pipe = File::options().write(true).open(path_of(chain[1])).unwrap();
+            left_by_retention()
+        });
+        assert_eq!(left_meanwhile, [chain[0], chain[1], later]);
+        assert_eq!(left_by_retention(), [later]);
+    }
+}
