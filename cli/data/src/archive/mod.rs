@@ -4,7 +4,7 @@
 //! only ever sees whole files, and a file appears in an archive only once it is whole.
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Seek, Write};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -50,6 +50,17 @@ pub(super) enum IncomingFile {
 pub(super) struct FetchedFiles {
     directory: PathBuf,
     _copies: Option<TempDir>,
+}
+
+/// Keeps retention from removing a stream's whole backup and the files that continue it, until it is dropped.
+#[derive(Debug)]
+pub(super) struct ReadLock(File);
+
+impl Drop for ReadLock {
+    fn drop(&mut self) {
+        // A program that is being started shares the file for a moment, so closing it might not be enough.
+        drop(self.0.unlock());
+    }
 }
 
 impl IncomingFile {
@@ -181,6 +192,26 @@ impl Archive {
         words.extend(self.key.as_deref().map(Path::as_os_str));
         run(&words, lines_as_input(names)?, None)?;
         Ok(FetchedFiles { directory: copies.path().to_owned(), _copies: Some(copies) })
+    }
+
+    /// Locks the first file of a chain, which takes no right to write, and ends with the process. `None`: the place has no
+    /// locks, or the file cannot be opened, which its reader will report.
+    pub(super) fn lock_for_reading(&self, first: ArchivedName) -> Option<ReadLock> {
+        let file = File::open(self.local_path_of(first)?).ok()?;
+        file.lock_shared().ok().map(|()| ReadLock(file))
+    }
+
+    fn is_being_read(&self, first: ArchivedName) -> bool {
+        // NFS grants this lock only for a file that is open for writing.
+        let open =
+            |path: PathBuf| File::options().read(true).write(true).open(&path).or_else(|_| File::open(&path)).ok();
+        self.local_path_of(first)
+            .and_then(open)
+            .is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
+    fn local_path_of(&self, name: ArchivedName) -> Option<PathBuf> {
+        (!is_in_s3(&self.place)).then(|| self.place.join(name.to_string()))
     }
 
     /// Checks the files that make a mark, given the sizes of all. Of those in S3, it reads only the last.

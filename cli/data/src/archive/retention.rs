@@ -1,6 +1,7 @@
 //! What `--keep` removes. Jobs may share a place: each removes only what no other keeps, and nothing of another cluster,
 //! since a new cluster may lack what those files hold. For the same reason, a backup stays while all later ones are less
 //! than half as large, as after a flush. So all that stay that way are together less than twice as large as the first.
+//! What a restore is reading stays until the next time.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -32,14 +33,17 @@ impl Archive {
         let names = Vec::from_iter(own.iter().map(|(name, _)| *name));
         let mut keepers = BTreeSet::new();
         let mut unneeded = chain::unneeded(&names, oldest_ms);
-        for spared in backups_before_losses(&own, backup_bytes) {
-            if unneeded.contains(&spared) {
-                say(&format!(
-                    "warning: {spared} stays, since later backups are less than half as large; delete it once you no longer need it"
-                ));
-                let marks = chain::marks_from(&names, spared);
-                unneeded.retain(|file| *file != spared && file.base().is_none_or(|base| !marks.contains(&base)));
-            }
+        let mut spared = backups_before_losses(&own, backup_bytes);
+        spared.retain(|it| unneeded.contains(it));
+        for backup in &spared {
+            say(&format!(
+                "warning: {backup} stays, since later backups are less than half as large; delete it once you no longer need it"
+            ));
+        }
+        spared.extend(unneeded.iter().copied().filter(|it| it.base().is_none() && self.is_being_read(*it)));
+        for backup in spared {
+            let marks = chain::marks_from(&names, backup);
+            unneeded.retain(|file| *file != backup && file.base().is_none_or(|base| !marks.contains(&base)));
         }
         unneeded.retain(|file| {
             others.iter().find(|job| job.keeps(file.at_ms, last.at_ms)).map(|job| keepers.insert(job.view.id)).is_none()

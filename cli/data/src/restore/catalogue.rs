@@ -55,6 +55,7 @@ impl Catalogue {
     pub(super) fn open(&self, chain: &[ArchivedName]) -> io::Result<File> {
         let real_name = |name: String| self.real_names.get(&name).cloned().unwrap_or(name);
         let names = Vec::from_iter(chain.iter().map(ToString::to_string).map(real_name));
+        let _lock = chain.first().and_then(|first| self.archive.lock_for_reading(*first));
         let fetched = self.archive.fetch(&names)?;
         let paths = Vec::from_iter(names.iter().map(|name| fetched.path_of(name)));
         if let [only] = &paths[..] { File::open(only) } else { compose(&paths) }
