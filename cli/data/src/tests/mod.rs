@@ -38,6 +38,7 @@ use super::restore::lines::import_bodies;
 use super::restore::loader::KeyLoader;
 use super::restore::transfer::{finish_request, start_request};
 
+mod commands;
 mod marks;
 mod workload;
 

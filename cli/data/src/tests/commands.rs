@@ -1,0 +1,130 @@
+//! Whole commands, run against clusters of one simulated node.
+
+use futures_util::{StreamExt, stream};
+use rand::RngExt;
+use steadfast_client::api::backup::FOLLOW_PATH;
+use steadfast_raft::node::{NodeConfig, NodeTuning};
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::simulated::{SimulatedProcess, run_command};
+
+const VALUE_BYTES: usize = 100_000;
+
+/// A cluster's host name, its node, and a connection to that.
+type ServedCluster<'a> = (&'static str, &'a Node, &'a HttpTestConnection);
+
+#[derive(Debug)]
+struct CommandProcess {
+    clock: Node,
+    requests: mpsc::Sender<(Request, oneshot::Sender<Response>)>,
+}
+
+impl Transport for CommandProcess {
+    fn send(&self, request: Request) -> oneshot::Receiver<Response> {
+        let (waiter, response) = oneshot::channel();
+        assert!(self.requests.try_send((request, waiter)).is_ok());
+        response
+    }
+}
+
+impl SimulatedProcess for CommandProcess {
+    fn wall_ms(&self) -> u64 {
+        self.clock.wall_ms()
+    }
+
+    fn random_number(&self) -> u64 {
+        steadfast_sys::runtime::task_rng().random()
+    }
+
+    fn say(&self, text: &str) {
+        println!("{text}");
+    }
+}
+
+/// Runs a test with the clusters `m1` and `m2`, of which the second has these settings.
+fn with_two_clusters(settings: NodeTuning, test: impl AsyncFnOnce([ServedCluster<'_>; 2])) {
+    steadfast_sim::simulate(
+        7,
+        Box::pin(async {
+            let (network, mut nodes) = (SimNetwork::new(7), Vec::new());
+            let machines = ["m1", "m2"].map(|host| (host, SimMachine::new(host, SimDisk::new(7))));
+            for ((host, machine), settings) in machines.iter().zip([NodeTuning::default(), settings]) {
+                let io = machine.start_process(&network).await.unwrap();
+                let node = Node::start(NodeConfig { settings, ..machine.node_config() }, io).await.unwrap();
+                let request = BootstrapRequest { nodes: vec![peer_address(host)], shards: 1, replicas: 3 };
+                node.admin().init_cluster(request, deadline()).await.unwrap();
+                node.require(Feature::Handovers, deadline()).await.unwrap();
+                nodes.push(node);
+            }
+            let with_first = async |first: &HttpTestConnection| {
+                let with_second = async |second: &HttpTestConnection| {
+                    Box::pin(test([("m1", &nodes[0], first), ("m2", &nodes[1], second)])).await;
+                };
+                HttpTestConnection::run_without_login(nodes[1].clone(), with_second).await;
+            };
+            HttpTestConnection::run_without_login(nodes[0].clone(), with_first).await;
+        }),
+    );
+}
+
+/// Runs a command. `before_step` sees each step of a replicator with its host, before the node does.
+async fn run_line(
+    clusters: [ServedCluster<'_>; 2],
+    line: &str,
+    before_step: impl AsyncFn(&str, &FollowRequest),
+) -> Result<(), String> {
+    let (sender, mut requests) = mpsc::channel(1_024);
+    let process = Arc::new(CommandProcess { clock: clusters[0].1.clone(), requests: sender });
+    let before_step = &before_step;
+    let serve = |(request, waiter): (Request, oneshot::Sender<Response>)| async move {
+        let (url, body) = (request.url(), request.body().and_then(|it| it.as_bytes()).unwrap_or_default());
+        let (host, node, connection) = clusters.into_iter().find(|it| url.host_str() == Some(it.0)).unwrap();
+        // The connection takes only text.
+        let response = if url.path() == FOLLOW_PATH {
+            let step = FollowRequest::from_message(Bytes::copy_from_slice(body)).unwrap();
+            before_step(host, &step).await;
+            http::Response::new(node.admin().follow(step, deadline()).await.unwrap().to_bytes())
+        } else {
+            let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+            let line = format!("{} {}{query}", request.method(), url.path());
+            let (head, body) = connection.send_request(None, &line, str::from_utf8(body).unwrap()).await.into_parts();
+            http::Response::from_parts(head, body.collect().await.unwrap().to_bytes())
+        };
+        drop(waiter.send(response.into()));
+    };
+    let words = Vec::from_iter(line.split(' '));
+    tokio::select! {
+        biased;
+        ended = run_command(process, &words) => ended,
+        () = stream::poll_fn(|context| requests.poll_recv(context)).for_each_concurrent(None, serve) => unreachable!("the command has the sender"),
+    }
+}
+
+/// Stores about 1.5 MiB, without a TTL.
+async fn fill(connection: &HttpTestConnection) {
+    for number in 0..16 {
+        post(connection, "/v1/command", json!(["SET", number, "v".repeat(VALUE_BYTES)])).await;
+    }
+}
+
+#[test]
+fn a_restore_counts_what_the_cluster_will_borrow_under_the_backups_policy() {
+    let settings = NodeTuning { memory_bytes_max: Some(1 << 20), lendable_bytes: 1 << 20, ..NodeTuning::default() };
+    with_two_clusters(settings, async |clusters| {
+        let [(_, source, connection), (_, target, _)] = clusters;
+        fill(connection).await;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let line = format!("--quiet --endpoint http://m2:7301 restore {}", file.path().display());
+        for (policy, fits) in [(EvictionPolicy::VolatileLru, false), (EvictionPolicy::AllKeysLru, true)] {
+            source.settings().set_eviction_policy(policy, deadline()).await.unwrap();
+            std::fs::write(file.path(), request(connection, "GET /v1/backup", "").await).unwrap();
+            match Box::pin(run_line(clusters, &line, async |_: &str, _: &FollowRequest| {})).await {
+                Ok(()) => assert!(fits, "{policy} can give nothing back"),
+                Err(said) => assert!(!fits && said.contains("does not fit"), "{policy}: {said}"),
+            }
+        }
+        sleep(Duration::from_secs(5)).await;
+        assert!(16 * VALUE_BYTES as u64 <= target.status().data_bytes(), "nothing is evicted");
+    });
+}
