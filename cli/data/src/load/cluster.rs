@@ -12,7 +12,7 @@ use steadfast_client::{Client, ClientError};
 use steadfast_codec::limits::TIMEOUT_MAX;
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_codec::{Decode, Feature};
-use steadfast_service::admin::follow::FollowRequest;
+use steadfast_service::admin::follow::{FollowRequest, NodeMemoryParts};
 use steadfast_service::admin::restore::ClusterSettings;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -160,6 +160,14 @@ impl TargetCluster {
         };
         let release = ReleaseVersion::from_bytes(release).map_err(|error| LoadError::Unreadable(error.to_string()))?;
         Ok(Feature::Handovers.release() <= release)
+    }
+
+    /// Returns the memory of each node that has a limit. A release that borrows none does not tell.
+    pub(crate) async fn memory_parts(&self) -> Result<Vec<NodeMemoryParts>, LoadError> {
+        let Some(RedisReply::Bytes(nodes)) = self.ask_if_known(&FollowRequest::Memory).await? else {
+            return Ok(Vec::new());
+        };
+        Decode::from_bytes(nodes).map_err(|error| LoadError::Unreadable(error.to_string()))
     }
 
     /// Returns a backup's settings, as far as this cluster takes them.

@@ -198,13 +198,14 @@ impl RestoreFlags {
     /// neither is an error.
     async fn check(&self, file: &Path, globals: &GlobalCliOptions) -> Result<BackupOutput, CliError> {
         let analysed = self.open(file, None)?.read_once().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
-        let analysed = analysed.map_err(|error| unreadable(file, &error))?;
-        let ask = async || {
+        let mut analysed = analysed.map_err(|error| unreadable(file, &error))?;
+        let ask = async {
             let client = build_client(globals)?;
-            let target = client.check_restore(&analysed.request).await?;
+            let target = ask_target(&client, &mut analysed).await?;
             Ok::<_, CliError>((shards::need_splits(&client, &analysed, &target).await?, target))
         };
-        let (fits_cluster, nodes, notes) = match ask().await {
+        let asked = ask.await;
+        let (fits_cluster, nodes, notes) = match asked {
             Ok((true, target)) => (target.routing.cluster, Vec::new(), vec![shards::NOTE.to_owned()]),
             Ok((false, target)) => {
                 let mut notes = self.check_room(&build_client(globals)?, &analysed, &target).await?;
@@ -229,8 +230,8 @@ impl RestoreFlags {
         let input =
             self.open(file, requested.earlier.as_ref())?.make_repeatable().map_err(|it| unreadable(file, &it))?;
         let analysed = input.read_from_start().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
-        let analysed = analysed.map_err(|error| unreadable(file, &error))?;
-        let mut target = client.check_restore(&analysed.request).await.map_err(not_started)?;
+        let mut analysed = analysed.map_err(|error| unreadable(file, &error))?;
+        let mut target = ask_target(&client, &mut analysed).await.map_err(not_started)?;
         let splits = shards::need_splits(&client, &analysed, &target).await?;
         if splits {
             say(&format!("{}; {}", shards::NOTE, shards::ADVICE));
@@ -265,6 +266,15 @@ impl RestoreFlags {
         let shares_follow_use = TargetCluster::new(client.clone()).has_patch_loads().await.unwrap_or(false);
         analysed.footprint.check_room(&analysed.checked, target, self.allow_eviction, !shares_follow_use)
     }
+}
+
+/// Has the cluster check a backup, and notes what its nodes may borrow. If they do not say, no loan counts.
+async fn ask_target(client: &Client, analysed: &mut AnalysedBackup) -> Result<RestoreTarget, ClientError> {
+    let target = client.check_restore(&analysed.request).await?;
+    if !target.memory_limits.is_empty() {
+        analysed.footprint.nodes = TargetCluster::new(client.clone()).memory_parts().await.unwrap_or_default();
+    }
+    Ok(target)
 }
 
 /// Makes the first pass over a backup. Keys that have expired by `now` need no room.

@@ -10,7 +10,8 @@ use steadfast_client::api::routing::Shard;
 use steadfast_client::api::units::format_size;
 use steadfast_codec::limits::{FREE_MEMORY_DIVISOR, OVERSHOOT_DIVISOR};
 use steadfast_codec::types::{NodeId, Slot};
-use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_service::admin::follow::NodeMemoryParts;
+use steadfast_state::entry::eviction::{EvictableKeyClass, EvictionPolicy};
 use steadfast_state::keyspace::charge::Charge;
 use steadfast_state::machine::StoredKeyValue;
 use steadfast_state::machine::meta::ClusterMap;
@@ -19,8 +20,12 @@ use steadfast_state::machine::meta::ClusterMap;
 #[derive(Debug, Default)]
 pub(crate) struct Footprint {
     all: BytesBySlot,
+    /// What the backup's policy may evict, and a node may therefore borrow.
+    evictable: BytesBySlot,
     /// The bytes of each namespace, by its index.
     namespaces: BTreeMap<usize, BytesBySlot>,
+    /// The memory of the nodes that are to hold the keys, as far as they have told.
+    pub(super) nodes: Vec<NodeMemoryParts>,
 }
 
 #[derive(Debug)]
@@ -51,19 +56,41 @@ impl Footprint {
         let slot = usize::from(Slot::for_key_bytes(stored.key()).number());
         let bytes = Charge::of(stored).under(map.release());
         self.all.0[slot] += bytes;
+        let mut scope = map.eviction_policy().scope();
         if let Ok(index) = map.namespaces().binary_search_by_key_prefix(stored.sort_key()) {
             self.namespaces.entry(index).or_default().0[slot] += bytes;
+            scope = map.namespaces().list()[index].policy.map_or(scope, |own| own.scope().min(scope));
+        }
+        if scope == EvictableKeyClass::All || scope == EvictableKeyClass::Expiring && stored.deadline().is_some() {
+            self.evictable.0[slot] += bytes;
         }
     }
 
-    /// Returns what each node with a memory limit gets.
+    /// Returns what each node with a memory limit gets, and what it may hold once it has the backup's policy.
     pub(super) fn shares(&self, target: &RestoreTarget) -> Vec<RestoredShare> {
         let bytes_of = |node| self.shards_of(node, target).iter().map(|(_, bytes)| bytes).sum();
-        target
-            .memory_limits
-            .iter()
-            .map(|&(node, bytes_max)| RestoredShare { node, bytes: bytes_of(node), bytes_max })
-            .collect()
+        let share = |&(node, present_bytes): &(u32, u64)| {
+            let own_bytes = self.memory_of(node).map_or(present_bytes, |it| it.own_bytes);
+            RestoredShare {
+                node,
+                bytes: bytes_of(node),
+                bytes_max: own_bytes.saturating_add(self.loan_bytes(node, target)),
+            }
+        };
+        target.memory_limits.iter().map(share).collect()
+    }
+
+    fn memory_of(&self, node: u32) -> Option<&NodeMemoryParts> {
+        self.nodes.iter().find(|it| it.node == NodeId(node))
+    }
+
+    /// Returns what a node will borrow at most. One without shards may get any of them after a split.
+    fn loan_bytes(&self, node: u32, target: &RestoreTarget) -> u64 {
+        let shards = &target.routing.shards;
+        let has_shards = shards.iter().any(|shard| shard.replicas.contains(&node));
+        let held = shards.iter().filter(|shard| !has_shards || shard.replicas.contains(&node));
+        let evictable_bytes: u64 = held.map(|shard| self.evictable.of_shard(shard)).sum();
+        self.memory_of(node).map_or(0, |it| it.lendable_bytes.min(evictable_bytes))
     }
 
     /// Returns the id and the bytes of each shard of a node.
@@ -99,7 +126,7 @@ impl Footprint {
         for RestoredShare { node, bytes, bytes_max } in self.shares(target) {
             let load = format!("n{node}, whose memory_max is {}, gets {}", format_size(bytes_max), format_size(bytes));
             let excess_bytes = (bytes + bytes_max / FREE_MEMORY_DIVISOR).saturating_sub(bytes_max);
-            if allowed_bytes(backup, bytes_max) < bytes {
+            if allowed_bytes(backup, bytes_max, self.loan_bytes(node, target)) < bytes {
                 found.refusals.push(format!("{load}: {}", list_shards(&self.shards_of(node, target))));
                 small.push(format!("n{node}"));
                 needed_bytes = needed_bytes.max(bytes + bytes / (FREE_MEMORY_DIVISOR - 1));
@@ -155,18 +182,19 @@ impl Footprint {
     }
 }
 
-/// Returns how much a node with this `memory_max` may get. A full node holds somewhat more than its limit, so if the
-/// backup is of nodes with no more memory, this node may hold what they did, or its overshoot if the shards are
-/// placed otherwise.
-fn allowed_bytes(backup: &CheckedBackup, bytes_max: u64) -> u64 {
-    let with_overshoot = bytes_max.saturating_add(bytes_max / OVERSHOOT_DIVISOR);
+/// Returns how much a node may get whose limit of `bytes_max` includes `loan_bytes`. A full node holds somewhat more than
+/// its limit, so if the backup is of nodes with no more memory, this node may hold what they did, or its overshoot if
+/// the shards are placed otherwise.
+fn allowed_bytes(backup: &CheckedBackup, bytes_max: u64, loan_bytes: u64) -> u64 {
+    let own_bytes = bytes_max - loan_bytes;
+    let with_overshoot = bytes_max.saturating_add(own_bytes / OVERSHOOT_DIVISOR);
     let Some(limits) = &backup.summary.memory_limits else { return with_overshoot };
     let held_by = |node: NodeId| {
         let records = backup.meta.cluster_map().shards();
         let is_there = |shard| records.get(shard).is_some_and(|it| it.replicas.iter().any(|it| it.node() == node));
         backup.summary.shards.iter().filter(|it| is_there(&it.shard)).fold(0, |sum, it| it.bytes.saturating_add(sum))
     };
-    let held = limits.iter().filter(|(_, its_max)| *its_max <= bytes_max).map(|(node, _)| held_by(*node)).max();
+    let held = limits.iter().filter(|(_, its_max)| *its_max <= own_bytes).map(|(node, _)| held_by(*node)).max();
     held.map_or(bytes_max, |held| held.max(with_overshoot))
 }
 

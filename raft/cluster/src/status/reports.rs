@@ -7,6 +7,8 @@ use std::fmt;
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReplicaId, ReplicaRole, ShardId, SlotMapEpoch};
 use steadfast_codec::{CollectMap, Feature, limits};
+use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
+use steadfast_codec::{CollectMap, Feature, layout, limits};
 use steadfast_io::transport::exchange::{
     ClientPorts, NodeHazards, NodeHealthReport, NodeLoad, NodeWork, PeerStatusMessage, ReplicaReport,
 };
@@ -59,6 +61,18 @@ struct ReceivedPeerReport {
     unevictable_bytes: u64,
     map_version: Option<SlotMapEpoch>,
 }
+
+/// The parts of which a node's limit on data is made under any eviction policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeMemoryParts {
+    pub node: NodeId,
+    /// Its `memory_max`.
+    pub own_bytes: u64,
+    /// The most that a cache may borrow beyond that.
+    pub lendable_bytes: u64,
+}
+
+layout!(struct NodeMemoryParts { node, own_bytes, lendable_bytes });
 
 /// What decides how much the nodes may borrow. They learn of a new policy or release at different moments, so their limits
 /// can be compared only if the same terms hold for all.
@@ -209,6 +223,21 @@ impl StatusMonitor {
             evictable_bytes: bytes.saturating_sub(unevictable_bytes),
             unevictable_bytes,
         }
+    }
+
+    /// Returns the memory of the members that have a limit, as they last reported it.
+    pub fn memory_parts_of_nodes(&self) -> Vec<NodeMemoryParts> {
+        let (table, settings) = (self.ctx.routing_table(), &self.ctx.config.settings);
+        let lends = table.cluster_map().release().has(Feature::MemoryLoans);
+        let own = (settings.memory_bytes_max, settings.lendable_bytes);
+        let latest = self.peer_reports.latest.lock();
+        let parts_of = |&node: &NodeId| {
+            let reported = || latest.get(&node).map(|it| (it.memory_bytes_max, it.lendable_bytes));
+            let (own_bytes, lendable_bytes) = if node == self.ctx.node_id() { own } else { reported()? };
+            let lendable_bytes = if lends { lendable_bytes } else { 0 };
+            Some(NodeMemoryParts { node, own_bytes: own_bytes?, lendable_bytes })
+        };
+        table.cluster_map().nodes().keys().filter_map(parts_of).collect()
     }
 
     pub(super) fn own_ceiling_bytes(&self, terms: LoanTerms) -> Option<u64> {

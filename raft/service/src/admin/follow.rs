@@ -14,6 +14,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_backup::checkpoint::Checkpoint;
+pub use steadfast_cluster::status::reports::NodeMemoryParts;
 use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, Feature, LIST32, layout};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
@@ -61,7 +62,7 @@ pub enum FollowRequest {
         checkpoint: Bytes,
         settings: ClusterSettings,
     },
-    /// The reply has the release that all nodes run. Since 0.6, as are the next two.
+    /// The reply has the release that all nodes run. Since 0.6, as are the next three.
     Release,
     /// Closes the cluster to clients' writes, unless the request is late: the checkpoint of promotions is no longer this.
     HandOver(Bytes),
@@ -70,6 +71,8 @@ pub enum FollowRequest {
         checkpoint: Bytes,
         revision: Revision,
     },
+    /// The reply has the [`NodeMemoryParts`] of each node that has a limit.
+    Memory,
 }
 
 layout!(enum FollowRequest, "request of a replicator" {
@@ -86,6 +89,7 @@ layout!(enum FollowRequest, "request of a replicator" {
     11 => Release,
     12 => HandOver(marker),
     13 => EndAt { checkpoint, revision },
+    14 => Memory,
 });
 
 impl FollowRequest {
@@ -151,6 +155,9 @@ impl<'a> AdminHandle<'a> {
                 FollowRequest::Release => {
                     let table = settings.routing_table_linearizable(deadline).await?;
                     return Ok(RedisReply::Bytes(table.cluster_map().release().to_bytes()));
+                }
+                FollowRequest::Memory => {
+                    return Ok(RedisReply::Bytes(self.inner.monitor.memory_parts_of_nodes().to_bytes()));
                 }
                 FollowRequest::HandOver(marker) => Box::pin(self.hand_over(marker, deadline)).await?,
             }

@@ -97,6 +97,7 @@ fn describe_change(step: &FollowRequest) -> Option<String> {
         | FollowRequest::Replay(_)
         | FollowRequest::Report(_)
         | FollowRequest::CountKeys
+        | FollowRequest::Memory
         | FollowRequest::Release => return None,
     };
     Some(format!("the cluster {what}"))
