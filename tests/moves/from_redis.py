@@ -172,6 +172,19 @@ def refusals(bed: Testbed) -> None:
     bed.expect(ours, follow, 9, "has been cut over to this cluster")
 
 
+def keys_without_a_ttl(bed: Testbed) -> None:
+    """A cluster that follows a cache holds more than its `memory_max`, but must be able to evict that excess."""
+    ours, redis = bed.cluster(1, 1, memory_max="8MiB"), bed.redis()
+    ours.cli("cluster", "eviction", "volatile-lru")
+    cut_over = ["follow", bed.url(redis.port), "--cut-over"]
+    with Client(redis.port) as client:
+        client.pipeline([["SET", number, "x" * 100_000] for number in range(90)])
+        bed.expect(ours, cut_over, 9, "eviction policy must keep")
+        client.pipeline([["EXPIRE", number, 9_000] for number in range(30)])
+    bed.expect(ours, cut_over)
+    assert reply_of(redis_port(ours), "SET", "late", 1) == "OK"
+
+
 def cut_over_after_stop(bed: Testbed) -> None:
     """The cut-over has to run a replicator of its own, although an idle source needs no catching up."""
     ours, redis = bed.cluster(1, 1), bed.redis()
