@@ -70,9 +70,11 @@ pub struct NodeMemoryParts {
     pub own_bytes: u64,
     /// The most that a cache may borrow beyond that.
     pub lendable_bytes: u64,
+    /// The data that the present policy must keep. The node takes writes only while that fits into `own_bytes`.
+    pub unevictable_bytes: u64,
 }
 
-layout!(struct NodeMemoryParts { node, own_bytes, lendable_bytes });
+layout!(struct NodeMemoryParts { node, own_bytes, lendable_bytes, unevictable_bytes });
 
 /// What decides how much the nodes may borrow. They learn of a new policy or release at different moments, so their limits
 /// can be compared only if the same terms hold for all.
@@ -217,6 +219,8 @@ impl StatusMonitor {
             bytes += report.health.as_ref().map_or(0, |it| it.memory_bytes);
             unevictable_bytes += report.unevictable_bytes;
         }
+        // A standby borrows whatever its keys are.
+        let unevictable_bytes = if map.restore_cordon().is_following() { 0 } else { unevictable_bytes };
         LoanTerms {
             is_borrowing: map.eviction_policy() != EvictionPolicy::NoEviction
                 && map.release().has(Feature::MemoryLoans),
@@ -229,13 +233,15 @@ impl StatusMonitor {
     pub fn memory_parts_of_nodes(&self) -> Vec<NodeMemoryParts> {
         let (table, settings) = (self.ctx.routing_table(), &self.ctx.config.settings);
         let lends = table.cluster_map().release().has(Feature::MemoryLoans);
-        let own = (settings.memory_bytes_max, settings.lendable_bytes);
+        let own = (settings.memory_bytes_max, settings.lendable_bytes, self.replicas.unevictable_bytes());
         let latest = self.peer_reports.latest.lock();
         let parts_of = |&node: &NodeId| {
-            let reported = || latest.get(&node).map(|it| (it.memory_bytes_max, it.lendable_bytes));
-            let (own_bytes, lendable_bytes) = if node == self.ctx.node_id() { own } else { reported()? };
+            let reported =
+                || latest.get(&node).map(|it| (it.memory_bytes_max, it.lendable_bytes, it.unevictable_bytes));
+            let (own_bytes, lendable_bytes, unevictable_bytes) =
+                if node == self.ctx.node_id() { own } else { reported()? };
             let lendable_bytes = if lends { lendable_bytes } else { 0 };
-            Some(NodeMemoryParts { node, own_bytes: own_bytes?, lendable_bytes })
+            Some(NodeMemoryParts { node, own_bytes: own_bytes?, lendable_bytes, unevictable_bytes })
         };
         table.cluster_map().nodes().keys().filter_map(parts_of).collect()
     }

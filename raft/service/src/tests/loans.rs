@@ -178,6 +178,19 @@ fn a_standby_may_hold_what_its_source_has_borrowed_while_its_process_has_room() 
 }
 
 #[test]
+fn a_standby_tells_what_its_policy_will_have_to_keep() {
+    for (policy, must_keep_all) in [(EvictionPolicy::AllKeysLru, false), (EvictionPolicy::VolatileLru, true)] {
+        with_hosts(0, move |_, fabric| async move {
+            let hosts = start_full_cache(&fabric, policy).await;
+            become_standby(&hosts[0]).await;
+            let nodes = hosts[0].node.inner.monitor.memory_parts_of_nodes();
+            let found = nodes.iter().map(|it| (it.own_bytes, it.lendable_bytes, 3 * MIB < it.unevictable_bytes));
+            assert_eq!(Vec::from_iter(found), [(OWN_BYTES, LENDABLE_BYTES, must_keep_all); 3]);
+        });
+    }
+}
+
+#[test]
 fn a_promoted_standby_keeps_what_it_has_borrowed() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;

@@ -33,13 +33,12 @@ impl LocalReplicas {
         self.capacity.used_bytes()
     }
 
-    /// Returns how much of the data the eviction policy must keep. A standby borrows whatever its keys are.
+    /// Returns how much of the data the eviction policy must keep, in a standby once it is promoted.
     pub fn unevictable_bytes(&self) -> u64 {
         let policy = self.capacity.policy();
         let of_shard = |shard: &Shard| {
             let state = &shard.read_applied_state().state;
-            let is_following = state.restore_cordon().is_following();
-            if is_following { 0 } else { state.bytes().saturating_sub(state.evictable_bytes(policy)) }
+            state.bytes().saturating_sub(state.evictable_bytes_once_promoted(policy))
         };
         self.serving_data_shards().iter().map(of_shard).sum()
     }

@@ -107,9 +107,10 @@ impl Keyspace {
 
     /// Returns how many bytes the cluster's `policy` can evict, and so by how much the shard may grow on a full node.
     pub(crate) fn evictable_bytes(&self, policy: EvictionPolicy) -> u64 {
-        if self.is_following() {
-            return 0;
-        }
+        if self.is_following() { 0 } else { self.evictable_bytes_once_promoted(policy) }
+    }
+
+    pub(crate) fn evictable_bytes_once_promoted(&self, policy: EvictionPolicy) -> u64 {
         if self.namespaces.any_exempts_keys_from_policy(policy) {
             return self.namespaces.eviction_candidates(policy, None).iter().map(|it| it.usage.bytes).sum();
         }

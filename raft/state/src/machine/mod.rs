@@ -375,6 +375,11 @@ impl ShardStateMachine {
         self.keyspace.evictable_bytes(policy)
     }
 
+    /// The same for the time when the cluster follows no other store. Until then it evicts nothing.
+    pub fn evictable_bytes_once_promoted(&self, policy: EvictionPolicy) -> u64 {
+        self.keyspace.evictable_bytes_once_promoted(policy)
+    }
+
     /// Returns some of the keys that the cluster's `policy` may evict.
     pub fn sample_evictable(&self, policy: EvictionPolicy) -> Vec<&StoredKeyValue> {
         self.keyspace.sample_evictable(policy)

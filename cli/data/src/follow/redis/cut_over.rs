@@ -27,7 +27,7 @@ use steadfast_cli::command::CliError;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
-use steadfast_client::api::units::duration_to_ms;
+use steadfast_client::api::units::{duration_to_ms, format_size};
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, Key};
 use steadfast_service::admin::follow::FollowRequest;
@@ -95,6 +95,10 @@ impl CutOver {
         self.wait_for_whole_copy().map_err(failed)?;
         let mut masters = self.connect().map_err(failed)?;
         let mut comparison = self.compare_while_written(&mut masters).map_err(failed)?;
+        // A source that refuses writes already gains nothing by a refusal.
+        if !had_write_ban {
+            self.check_room().map_err(failed)?;
+        }
         let sentinels_limit = self.pause_limit_of_sentinels(&mut masters).map_err(failed)?;
         let limit = sentinels_limit.unwrap_or(PAUSE_MAX).min(PAUSE_MAX);
         self.check_masters_are(&masters).map_err(failed)?;
@@ -192,6 +196,19 @@ impl CutOver {
             Ok(ConnectedMaster { master, server, replicas, differing: Vec::new(), replicas_wanted })
         };
         self.source.masters()?.into_iter().map(connect_to).collect()
+    }
+
+    /// A cluster that follows a cache borrows memory for any keys. Once it is open, it does only for those that it may evict.
+    fn check_room(&self) -> io::Result<()> {
+        let nodes = self.runtime.block_on(self.cluster.memory_parts()).map_err(io::Error::other)?;
+        let Some(full) = nodes.iter().find(|it| it.own_bytes < it.unevictable_bytes) else { return Ok(()) };
+        Err(io::Error::other(format!(
+            "{} would refuse writes, since its memory_max is {}, and it has {} of keys that the eviction policy must \
+             keep; give the nodes more memory, or those keys a TTL",
+            full.node,
+            format_size(full.own_bytes),
+            format_size(full.unevictable_bytes)
+        )))
     }
 
     fn check_masters_are(&mut self, masters: &[ConnectedMaster]) -> io::Result<()> {

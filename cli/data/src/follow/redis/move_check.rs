@@ -12,11 +12,12 @@ use steadfast_client::api::cluster::POLICIES;
 use steadfast_client::api::moves::{CheckMoveRequest, LoginVerdict, MoveTarget, RedisLogin};
 use steadfast_client::api::units::format_size;
 use steadfast_client::{Client, ClientError};
+use steadfast_service::admin::follow::NodeMemoryParts;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
 
 use super::control::WITHOUT_CUT_OVER;
 use super::source::{Info, Master, ask, connect, field_of};
-use crate::load::cluster::is_of_older_node;
+use crate::load::cluster::{TargetCluster, is_of_older_node};
 
 /// What a cut-over sends, with the right that each needs. Redis checks the right before it objects to the last word.
 const PROBES: [(&str, &[&str]); 13] = [
@@ -114,7 +115,10 @@ impl SourceFacts {
     pub(super) async fn compare_with(&self, client: &Client) -> Result<Vec<MoveFinding>, ClientError> {
         let request = CheckMoveRequest { logins: self.logins(), commands: self.commands() };
         let mut findings = match client.check_move(&request).await {
-            Ok(target) => self.compare(&request.logins, &target),
+            Ok(target) => {
+                let nodes = TargetCluster::new(client.clone()).memory_parts().await.unwrap_or_default();
+                self.compare(&request.logins, &target, &nodes)
+            }
             Err(error) if is_of_older_node(&error) => {
                 vec![MoveFinding::unknown("cluster", "its release cannot be compared with Redis", "upgrade it")]
             }
@@ -125,12 +129,12 @@ impl SourceFacts {
         Ok(findings)
     }
 
-    fn compare(&self, logins: &[RedisLogin], target: &MoveTarget) -> Vec<MoveFinding> {
+    fn compare(&self, logins: &[RedisLogin], target: &MoveTarget, nodes: &[NodeMemoryParts]) -> Vec<MoveFinding> {
         let others = [
             self.judge_port(target),
             self.judge_eviction(target),
             self.judge_notifications(target),
-            self.judge_room(target),
+            self.judge_room(target, nodes),
             judge_commands(target),
         ];
         self.judge_logins(logins, target).into_iter().chain(others).collect()
@@ -286,7 +290,7 @@ impl SourceFacts {
         }
     }
 
-    fn judge_room(&self, target: &MoveTarget) -> MoveFinding {
+    fn judge_room(&self, target: &MoveTarget, nodes: &[NodeMemoryParts]) -> MoveFinding {
         let of_keys = |info: &Info| {
             let others = ["used_memory_startup", "mem_replication_backlog", "mem_clients_normal", "mem_clients_slaves"];
             others
@@ -299,6 +303,19 @@ impl SourceFacts {
             target.capacity_bytes.map_or_else(|| "no limit".to_owned(), |it| format!("room for {}", format_size(it)));
         let what = format!("Redis holds about {}, and the cluster has {room}", format_size(bytes));
         if target.capacity_bytes.is_some_and(|capacity| capacity < bytes) {
+            return MoveFinding::gap("room", what, "raise the nodes' memory_limit or memory_max, or add nodes");
+        }
+        // The capacity includes what a cache borrows, which it does only for keys that it may evict.
+        let capacity = target.capacity_bytes.filter(|_| target.eviction_policy.starts_with("volatile"));
+        let without_loan = |it: &NodeMemoryParts| scale(capacity?, it.own_bytes, it.own_bytes + it.lendable_bytes);
+        let keys: u64 = self.infos.iter().flat_map(Info::key_counts).map(|(_, keys)| keys).sum();
+        let lasting_keys = keys.saturating_sub(self.infos.iter().map(Info::expiring_key_count).sum());
+        if let Some(own_bytes) = nodes.iter().filter_map(without_loan).min()
+            && let Some(lasting_bytes) = scale(bytes, lasting_keys, keys).filter(|it| own_bytes < *it)
+        {
+            let (lasting, room) = (format_size(lasting_bytes), format_size(own_bytes));
+            let what =
+                format!("Redis holds about {lasting} without a TTL, and the cluster has room for {room} of such keys");
             return MoveFinding::gap("room", what, "raise the nodes' memory_limit or memory_max, or add nodes");
         }
         MoveFinding::fine("room", what)
@@ -329,6 +346,11 @@ impl SourceFacts {
             MoveFinding::fine("cut-over", "Redis has the commands for it, and this user the rights")
         }
     }
+}
+
+/// Returns `bytes * part / whole`. `None`: `whole` is 0.
+fn scale(bytes: u64, part: u64, whole: u64) -> Option<u64> {
+    (u128::from(bytes) * u128::from(part)).checked_div(whole.into())?.try_into().ok()
 }
 
 fn judge_commands(target: &MoveTarget) -> MoveFinding {

@@ -89,6 +89,13 @@ impl Info {
         counted.filter(|(_, counts)| !counts.starts_with("0,")).map(|(name, _)| name)
     }
 
+    /// Returns how many keys have a TTL.
+    pub(super) fn expiring_key_count(&self) -> u64 {
+        let count =
+            |line: &str| line.strip_prefix("db")?.split_once(",expires=")?.1.split(',').next()?.parse::<u64>().ok();
+        self.0.lines().filter_map(count).sum()
+    }
+
     /// Returns the number of keys in each database that has some.
     pub(super) fn key_counts(&self) -> impl Iterator<Item = (u64, u64)> {
         self.0.lines().filter_map(|line| {
