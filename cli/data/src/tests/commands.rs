@@ -1,10 +1,13 @@
 //! Whole commands, run against clusters of one simulated node.
 
+use std::cell::Cell;
+
 use futures_util::{StreamExt, stream};
 use rand::RngExt;
 use steadfast_client::api::backup::FOLLOW_PATH;
 use steadfast_raft::node::{NodeConfig, NodeTuning};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use super::*;
 use crate::simulated::{SimulatedProcess, run_command};
@@ -127,4 +130,32 @@ fn a_restore_counts_what_the_cluster_will_borrow_under_the_backups_policy() {
         sleep(Duration::from_secs(5)).await;
         assert!(16 * VALUE_BYTES as u64 <= target.status().data_bytes(), "nothing is evicted");
     });
+}
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "a switch copies no keys while neither cluster takes writes")]
+fn known_fault_a_switch_whose_mark_is_dropped_copies_all_keys_while_closed() {
+    let (is_closed, copied_bytes) = (Cell::new(false), Cell::new(0));
+    with_two_clusters(NodeTuning::default(), async |clusters| {
+        let source = clusters[0].2;
+        fill(source).await;
+        let line = "--quiet --endpoint http://m1:7301 stream --to http://m2:7301";
+        let stream = Box::pin(run_line(clusters, line, async |_: &str, _: &FollowRequest| {}));
+        timeout(Duration::from_secs(10), stream).await.unwrap_err();
+        let before_step = async |host: &str, step: &FollowRequest| {
+            if matches!(step, FollowRequest::HandOver(_)) && !is_closed.replace(true) {
+                // A shard keeps eight marks.
+                for _ in 0..8 {
+                    post(source, "/v1/backup/changes", json!({ "previous": null, "is_whole": true })).await;
+                }
+            } else if matches!(step, FollowRequest::End(_) | FollowRequest::EndAt { .. }) {
+                is_closed.set(false);
+            } else if host == "m2" && is_closed.get() {
+                copied_bytes.set(copied_bytes.get() + step.to_message().len());
+            }
+        };
+        Box::pin(run_line(clusters, &format!("{line} --cut-over"), before_step)).await.unwrap();
+    });
+    assert!(copied_bytes.get() < VALUE_BYTES, "a switch copies no keys while neither cluster takes writes");
 }
