@@ -2,7 +2,9 @@
 
 use std::cell::Cell;
 
+use steadfast_codec::types::LogTime;
 use steadfast_raft::replica::Shard;
+use steadfast_state::entry::jobs::{Job, JobKind};
 
 use super::sessions::run;
 use super::*;
@@ -120,6 +122,24 @@ fn stream_keeps_its_mark_through_a_long_copy_unless_memory_is_used_up() {
             assert_eq!(shard.read_applied_state().state.has_views(), is_kept);
         });
     }
+}
+
+#[test]
+fn first_copy_keeps_its_mark_for_as_long_as_the_stream_reports_it() {
+    with_hosts(3, |hosts, _| async move {
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        sleep(Duration::from_secs(3)).await;
+        let kind = BackupKind::Marked { previous: None, is_whole: true };
+        drop(hosts[leader].node.admin().begin_backup(kind, Instant::now() + PATIENCE).await.expect("all are up"));
+        let count_keepers = || hosts.iter().filter_map(|it| it.node.inner.replicas.marks.time_since_last()).count();
+        sleep(Duration::from_secs(30)).await;
+        let job = Job { kind: JobKind::Standby, place: "cluster 1".to_owned(), keep_ms: None, is_archived: false };
+        hosts[follower].node.admin().report_copy(job, LogTime(0), Instant::now() + PATIENCE).await.expect("all are up");
+        sleep(Duration::from_secs(585)).await;
+        assert_eq!(count_keepers(), 3, "the stream has been silent for less than ten minutes");
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(count_keepers(), 0);
+    });
 }
 
 #[test]
