@@ -40,8 +40,8 @@ Examples:
   steadfast stream --to http://standby1:7301 --cut-over                a planned switch, which loses nothing
 
 You must be an administrator. Told to end, it takes a last mark. Started again, it goes on from there. The
-cluster never waits for it: after ten minutes, or when memory is short, the nodes forget that mark, and all
-keys are copied anew.
+cluster never waits for it: after ten minutes of silence, or when memory is short, the nodes forget that
+mark, and all keys are copied anew.
 
 A standby must be empty at first. It serves reads meanwhile, and gets the users, functions and settings too.
 A cut-over closes the cluster to writes, takes a last mark, and opens the standby, whose standby the cluster

@@ -19,7 +19,7 @@ pub struct Diagnostics {
     pub unauthenticated: bool,
     /// The instant of the cluster's latest stored backup, in Unix milliseconds.
     pub last_backup_ms: Option<u64>,
-    /// Milliseconds since a change stream last set a mark. Null if none has for ten minutes.
+    /// Milliseconds since a change stream last set a mark. Null if none has been heard of for ten minutes.
     #[serde(default)]
     pub last_mark_ms_ago: Option<u64>,
     /// The Redis or cluster that this cluster follows. Null if it follows none.

@@ -171,9 +171,12 @@ impl Handover {
     }
 
     async fn apply_mark(&self, replayer: &mut Replayer) -> Result<(), StandbyError> {
+        let job = JobReporter::of_standby(&self.pair.source, &self.pair.standby_id);
         let mut outage = Outage::default();
         loop {
-            match apply_next_mark(&self.pair.source, replayer).await {
+            // The reports keep the mark of a long copy.
+            let applied = job.during(Box::pin(apply_next_mark(&self.pair.source, replayer)), async || true).await;
+            match applied {
                 Err(StandbyError::Source(error))
                     if error.is_transient() && outage.pause(&error).await < MARK_WAIT_MAX => {}
                 applied => return applied.map(drop),

@@ -15,7 +15,7 @@ use super::AdminHandle;
 
 /// No job is overdue sooner: a stream sets a mark at least every 30 s, and reports every 15 s.
 const LAG_MS_MIN: u64 = 60_000;
-/// A stream that is still copying may be this far behind. By then the nodes have dropped its mark, and it cannot catch up.
+/// A stream that is still copying may be this far behind. It may yet catch up, but its copy is then too old to rely on.
 const COPYING_LAG_MS_MAX: u64 = 600_000;
 /// Backups that follow each other more quickly come from a loop, not from a schedule.
 const INTERVAL_MS_MIN: u64 = 50_000;
@@ -98,7 +98,8 @@ impl<'a> AdminHandle<'a> {
         })
     }
 
-    /// Records that a known stream or standby is still copying the mark after `last_mark`.
+    /// Keeps the marks for a stream or standby that is still copying the one after `last_mark`. If the job is known, this
+    /// is recorded.
     pub fn report_copy(
         self,
         job: Job,
@@ -107,9 +108,13 @@ impl<'a> AdminHandle<'a> {
     ) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
             self.node.require(Feature::Jobs, deadline).await?;
+            if job.kind == JobKind::Backup {
+                return Ok(());
+            }
+            self.node.keys().renew_marks();
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
             let known = table.cluster_map().jobs().find(&job).map(|(_, record)| record.protects_until);
-            let Some(known) = known.filter(|_| job.kind != JobKind::Backup) else { return Ok(()) };
+            let Some(known) = known else { return Ok(()) };
             let protects_until = known.max(self.time_of_data(last_mark));
             let report = JobReport { job, taken_at: LogTime(self.node.wall_ms()), protects_until };
             self.inner.router.change_map(MetaCommand::JobReported(report), deadline).await.map(drop)
@@ -186,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_copies_is_overdue_once_it_falls_silent_or_has_lost_its_mark() {
+    fn a_stream_that_copies_is_overdue_once_it_falls_silent_or_far_behind() {
         let record = record_of(JobKind::Stream, None, [0]);
         let is_overdue = |advanced_ms, now_ms| JobStatus::of(1, &record, LogTime(advanced_ms), now_ms).is_overdue;
         assert_eq!([0, 1].map(|ms| is_overdue(100_000, 100_000 + LAG_MS_MIN + ms)), [false, true]);

@@ -13,6 +13,7 @@
 //!                            | 6 open a shard  token u64
 //!                            | 7 read a shard  view u64 | page u64
 //!                            | 8 open a mark   mark | may be whole u8                since 0.4
+//!                            | 9 renew the marks                                      since 0.6
 //!   answer    to open   option (view u64 | type u8 | option expires in ms u64)
 //!             to read   option next u64 | words: list32 of bytes32 | option list32 of ends u64
 //!             to 4      header | guarantee | view u64 | first page
@@ -186,6 +187,8 @@ pub(crate) enum ViewRequest {
         mark: FileMark,
         may_be_whole: bool,
     },
+    /// Says that a stream is still copying, and so needs its mark.
+    RenewMarks,
 }
 
 /// A whole shard as of a backup's instant, read in compressed pages from its leader.
@@ -228,6 +231,7 @@ layout!(enum ViewRequest, "request for a view" {
     6 => OpenShard { token },
     7 => ReadShard { view, page },
     8 => OpenMark { mark, may_be_whole },
+    9 => RenewMarks,
 });
 layout!(
     struct ReplyPage {
@@ -369,6 +373,13 @@ impl<'a> KeysHandle<'a> {
             }
         }
         Err(PagedReadError::Unavailable(error))
+    }
+
+    /// Has all nodes keep the marks of streams for longer. The cluster must have [`Feature::Jobs`].
+    pub(crate) fn renew_marks(self) {
+        self.inner.replicas.marks.renew();
+        // A stream reports often, so no answer is needed.
+        drop(self.inner.ctx.transport().call_all(VIEW, &ViewRequest::RenewMarks));
     }
 
     async fn open_backup_view(
@@ -578,6 +589,10 @@ impl ViewStore {
                 let (summary, pages) = found.ok_or_else(|| self.gone_refusal())?;
                 Ok(self.open_shard(summary, pages)?.to_bytes())
             }
+            ViewRequest::RenewMarks => {
+                self.replicas.marks.renew();
+                Ok(Bytes::new())
+            }
             ViewRequest::ReadReply { view, page } | ViewRequest::ReadShard { view, page } => {
                 let Some(ViewContent::Pages(cursor)) = self.use_view(view) else { return Err(self.gone_refusal()) };
                 cursor.lock().await.read(page).await.ok_or_else(out_of_order_refusal)
@@ -766,4 +781,14 @@ fn out_of_order_refusal() -> PeerRequestRefusal {
 
 fn overloaded_refusal() -> PeerRequestRefusal {
     PeerRequestRefusal::new(PeerRefusalReason::Overloaded, PagedReadError::Overloaded.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_renewal_of_marks_keeps_its_bytes() {
+        assert_eq!(ViewRequest::RenewMarks.to_bytes()[..], [9]);
+    }
 }

@@ -33,7 +33,7 @@ mod written;
 
 /// Most marks of one shard: two for each of four streams.
 const MARKS_PER_SHARD_MAX: usize = 8;
-/// How long a reader may be away.
+/// How long a reader may be silent.
 const AGE_MAX: Duration = Duration::from_secs(600);
 /// How long a mark may keep a state that slows writes down, or more notes than there is memory left for writes.
 const AGE_MAX_IF_SHORT: Duration = Duration::from_secs(20);
@@ -54,6 +54,8 @@ pub struct KeptMark {
     /// Tells the shard that replaced values are retained.
     _view_marker: ShardStateMachine,
     kept_at: Instant,
+    /// When the mark was set, or a stream last said that it is still copying.
+    wanted_at: Instant,
     /// The process's resident size when the mark was set.
     resident_bytes: u64,
 }
@@ -198,6 +200,7 @@ impl KeptMarks {
             continuation,
             _view_marker: state.view_marker(),
             kept_at: Instant::now(),
+            wanted_at: Instant::now(),
             resident_bytes,
         });
         useless
@@ -229,6 +232,11 @@ impl KeptMarks {
         is_known.then(|| ShardChanges { written, compared: Some((earlier, content.state.clone())) })
     }
 
+    /// Notes that a stream is still copying. It does not say which mark, so this counts for all.
+    pub fn renew(&self) {
+        self.0.lock().iter_mut().for_each(|it| it.wanted_at = Instant::now());
+    }
+
     pub fn time_since_last(&self) -> Option<Duration> {
         self.0.lock().last().map(|it| it.kept_at.elapsed())
     }
@@ -247,8 +255,9 @@ impl KeptMarks {
         let is_expired = |it: &mut KeptMark| {
             let has_state = it.shard != ShardId::META && it.later_state().is_some();
             let is_costly = are_states_costly && has_state || !headroom.has_room_for(it.noted_bytes().max(1));
-            let age_max = if is_costly { AGE_MAX_IF_SHORT } else { AGE_MAX };
-            age_max < it.kept_at.elapsed() || Some(it.resident_bytes) <= blamed
+            let is_old =
+                if is_costly { AGE_MAX_IF_SHORT < it.kept_at.elapsed() } else { AGE_MAX < it.wanted_at.elapsed() };
+            is_old || Some(it.resident_bytes) <= blamed
         };
         let expired = kept.extract_if(.., is_expired).collect();
         // A reader that is still copying has a view of its own.
