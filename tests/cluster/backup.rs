@@ -336,6 +336,31 @@ fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup()
     assert_eq!(cluster.cluster_view(0).expect("it answers")["auto_shards"], true);
 }
 
+// See Known faults.
+#[test]
+#[should_panic(expected = "retention spares what a restore is fetching from S3")]
+fn known_fault_retention_removes_what_a_restore_is_fetching_from_s3() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    // The command looks beside itself first. This stand-in keeps the files in a directory, and lets a job run in a fetch.
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let tools = directory.path().display();
+    let set_up = r#"mkdir bucket; steadfast put key value
+        cat > "$tools/steadfast-storage" <<'END'
+#!/bin/sh -e
+case $1 in
+    list) cd bucket; for name in $(ls); do echo "$(wc -c < "$name") $name"; done;;
+    put) cat > "bucket/${2##*/}";;
+    delete) cd bucket; xargs rm;;
+    fetch) names=$(cat); for _ in 1 2; do "${0%-storage}" backup --to "$2" --keep 1ms; done; cd bucket; cp $names "$3";;
+esac
+END
+        chmod +x "$tools/steadfast-storage"; "$tools/steadfast" backup --to s3://bucket/cache --keep 1ms"#;
+    let link = format!("tools={tools}; ln {PROGRAM} $tools/steadfast || cp {PROGRAM} $tools/steadfast");
+    expect(&cluster, 0, &format!("{link}; {set_up}"), (0, ""));
+    let (exit, output) = run(&cluster, 0, &format!("{tools}/steadfast restore --check s3://bucket/cache"));
+    assert!(exit == 0, "retention spares what a restore is fetching from S3: {output}");
+}
+
 #[test]
 fn a_change_stream_of_release_0_4_restores() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
