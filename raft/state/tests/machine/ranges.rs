@@ -73,6 +73,24 @@ fn a_staging_key_is_not_counted_before_or_after_its_deadline() {
 }
 
 #[test]
+fn randomkey_draws_every_key_but_staging_keys_since_0_6() {
+    let draw = |state: &mut ShardStateMachine, release: ReleaseVersion, number: u64| {
+        let batch = with_batch_options(parse_batch(&format!("RANDOMKEY {number}")), |it| it.release = release);
+        apply_batch(state, batch).0.expect("nothing is watched").pop().expect("a reply")
+    };
+    let named = |name: &'static str| RedisReply::Bytes(name.into());
+    let mut state = state_filled_by(&[]);
+    run_commands(&mut state, "HSET \0steadfast:staging:1 f 1 | HSET \0steadfast:staging:2 f 1");
+    assert_eq!(draw(&mut state, ReleaseVersion::V0_5, 0), named("\0steadfast:staging:1"));
+    assert_eq!(draw(&mut state, ReleaseVersion::V0_6, 0), RedisReply::Nil);
+
+    // The staging keys sort between these two.
+    run_commands(&mut state, "SET \0a 1 | SET b 1");
+    let drawn = [0, 1, 2, 3].map(|number| draw(&mut state, ReleaseVersion::V0_6, number));
+    assert_eq!(drawn, ["\0a", "b", "\0a", "b"].map(named));
+}
+
+#[test]
 fn a_shard_that_follows_counts_an_expired_key_until_its_source_removes_it() {
     let mut state = state_filled_by(&[]);
     run_commands(&mut state, "SET a 1 | SET b 1 PX 5");
