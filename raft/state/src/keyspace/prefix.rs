@@ -229,14 +229,19 @@ impl KeyspaceReadView<'_> {
         self.keyspace.db_totals(db).keys
     }
 
-    /// Returns an existing key of `db`, chosen by `number`. `None`: there is none, or the chosen one has expired.
+    /// Returns a key of `db` that listings show, chosen by `number`. `None`: there is none, or that one has expired.
     pub(crate) fn random_key(&self, db: Database, number: u64) -> Option<&StoredKeyValue> {
         let tree = &self.keyspace.stored;
         let chosen = if self.keyspace.release < ReleaseVersion::V0_3 && self.len(db) == tree.len() {
             tree.pick_random(number)
         } else {
-            let rank = usize::try_from(number.checked_rem(self.len(db) as u64)?).expect("it is below a length");
-            tree.iter_skipping(tree.totals_of_keys_before(&db.sort_key(b"")).keys + rank).next()
+            // The staging keys are adjacent, so the draw steps over them. Earlier releases draw them too.
+            let (staging, is_old) = (STAGING_PREFIX.as_bytes(), self.release() < ReleaseVersion::V0_6);
+            let staged = if is_old { 0 } else { self.keyspace.prefix_totals(db, staging).keys };
+            let rank = number.checked_rem((self.len(db) - staged) as u64)?;
+            let rank_of = |name: &[u8]| tree.totals_of_keys_before(&db.sort_key(name)).keys;
+            let rank = rank_of(b"") + usize::try_from(rank).expect("it is below a length");
+            tree.iter_skipping(if rank < rank_of(staging) { rank } else { rank + staged }).next()
         };
         chosen.filter(|stored| stored.exists_at(self.now))
     }

@@ -1,5 +1,5 @@
 //! A collection that takes several patches is built under a *staging key* in its own slot, and gets its name only once it
-//! is whole. Listings, counts, backups and change streams leave staging keys out.
+//! is whole. Listings, counts, `RANDOMKEY`, backups and change streams leave staging keys out.
 
 use std::sync::LazyLock;
 
