@@ -241,6 +241,21 @@ mod tests {
     }
 
     #[test]
+    fn a_line_does_not_continue_half_a_line() {
+        let path = std::env::temp_dir().join(format!("steadfast-audit-half-{}", std::process::id()));
+        std::fs::write(&path, "{\"time_ms\":1").unwrap();
+        let audit = AuditLog::to_file(path.clone()).unwrap();
+        audit.record_denial(&AuditActor::unknown([127, 0, 0, 1].into()), "auth", "AUTH");
+        let read = || {
+            std::thread::yield_now();
+            std::fs::read_to_string(&path).unwrap()
+        };
+        let text = std::iter::repeat_with(read).find(|text| text.ends_with("}\n")).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        assert!(serde_json::from_str::<Value>(text.lines().next_back().unwrap()).is_ok(), "{text}");
+    }
+
+    #[test]
     fn lines_that_a_stalled_file_does_not_take_are_also_logged() {
         let (queue, lines) = sync_channel(2);
         let (to_file, for_file) = sync_channel(2);
