@@ -6,9 +6,9 @@
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Seek, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
@@ -100,7 +100,7 @@ impl AuditLog {
         std::thread::Builder::new().name("audit-relay".to_owned()).spawn(relay)?;
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || {
             for line in for_file {
-                if let Err(error) = open_for_append(&path).and_then(|mut it| it.write_all(line.as_bytes())) {
+                if let Err(error) = append_line(&path, &line) {
                     tracing::warn!(%error, "the audit log cannot be written: {}", line.trim_end());
                 }
                 // The relay ends only after the last line.
@@ -214,6 +214,25 @@ fn relay_lines(
 
 fn log_late_line(line: &str) {
     tracing::warn!("the audit log is behind: {}", line.trim_end());
+}
+
+/// Appends a line whole or not at all.
+fn append_line(path: &Path, line: &str) -> io::Result<()> {
+    let mut file = open_for_append(path)?;
+    if !file.metadata()?.is_file() {
+        return file.write_all(line.as_bytes());
+    }
+    // A crash can leave half a line too, and a file may be marked as append-only.
+    let text = if ends_within_line(path).unwrap_or(false) { format!("\n{line}") } else { line.to_owned() };
+    let written_bytes = file.write(text.as_bytes())?;
+    let start = file.stream_position()?.saturating_sub(written_bytes as u64);
+    file.write_all(&text.as_bytes()[written_bytes..]).or_else(|error| file.set_len(start).and(Err(error)))
+}
+
+fn ends_within_line(path: &Path) -> io::Result<bool> {
+    let (file, mut last) = (File::open(path)?, [b'\n']);
+    file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
+    Ok(last[0] != b'\n')
 }
 
 fn open_for_append(path: &Path) -> io::Result<File> {
