@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
-use std::io::Read;
+use std::io::{self, Read};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant, SystemTime};
@@ -482,4 +483,44 @@ fn assert_resumed_list_is_whole_or_absent(node: &NodeProcess, folder: &Path) {
         let list: Value = serde_json::from_slice(&run("--db 3 -o json do LRANGE l 0 9").stdout).expect("JSON");
         assert_eq!(list["result"], items, "{meanwhile}");
     }
+}
+
+/// Returns the address of a relay to `node`, which cuts a connection in place of the answer that has `words`.
+fn relay_that_loses_an_answer(node: SocketAddr, words: &'static str) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("it is bound");
+    let relay = move |mut client: TcpStream| -> io::Result<()> {
+        let mut answers = TcpStream::connect(node)?;
+        let (mut requests, mut to_node) = (client.try_clone()?, answers.try_clone()?);
+        std::thread::spawn(move || io::copy(&mut requests, &mut to_node));
+        let mut buffer = vec![0; 64 << 10];
+        loop {
+            let count = answers.read(&mut buffer)?;
+            if count == 0 || String::from_utf8_lossy(&buffer[..count]).contains(words) {
+                return client.shutdown(Shutdown::Both);
+            }
+            io::Write::write_all(&mut client, &buffer[..count])?;
+        }
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().map_while(Result::ok) {
+            std::thread::spawn(move || relay(client));
+        }
+    });
+    address
+}
+
+#[test]
+fn a_resumed_import_keeps_what_was_written_after_its_lines_were_sent() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
+    let folder = cluster.root.path();
+    let run = |words: &str| expect_success(&run_cli(&cluster.nodes[0], &Vec::from_iter(words.split(' ')), folder));
+    // A request takes 8,192 lines, so the second has three.
+    std::fs::write(folder.join("keys"), key_lines(8_195)).expect("it can be written");
+    let relay = format!("http://{}", relay_that_loses_an_answer(cluster.nodes[0].http, "\"stored\":3,"));
+    let cut = Command::new(PROGRAM).args(["import", "keys", "--endpoint", &relay]).current_dir(folder).output();
+    assert_eq!(cut.expect("the program starts").status.code(), Some(7));
+    run("put k08194 newer");
+    run("import keys --resume");
+    assert_eq!([run("get k08193").trim(), run("get k08194").trim()], ["8193", "newer"]);
 }

@@ -73,6 +73,106 @@ fn continued_hash_expires_although_its_first_lines_have_left_no_key() {
     });
 }
 
+async fn send_import(node: &Node, first_line: u64, (name, value): (&str, &str), lines: &[&str]) -> Response {
+    let phase = tokio::sync::watch::Sender::default();
+    let request = Request::post(format!("/v1/import?first_line={first_line}")).header("content-type", NDJSON);
+    let request = request.header(name, value).body((lines.join("\n") + "\n").into()).unwrap();
+    let draining = DrainSignal::new(phase.subscribe(), None);
+    Box::pin(run_import(node, draining, ClientMemoryBudget::new(0), request)).await.unwrap()
+}
+
+async fn run_command(node: &Node, command: &'static str) -> RedisReply {
+    let (name, args) = command.split_once(' ').unwrap();
+    let args = args.split(' ').map(Bytes::from).collect();
+    let mut calls = vec![node.commands().parse_call(Database::ZERO, name.as_bytes(), args).unwrap()];
+    let deadline = Instant::now() + limits::TIMEOUT_MAX;
+    node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await.unwrap().body.remove(0)
+}
+
+/// Returns the revisions that `steadfast import` keeps while it has lines in flight.
+async fn present_revisions(node: &Node) -> String {
+    let response = send_import(node, 3, ("steadfast-import-since", "now"), &[""]).await;
+    response.headers().get("steadfast-import-since").map_or("", |it| it.to_str().unwrap()).to_owned()
+}
+
+const LINES_OF_EACH_KIND: [&str; 5] = [
+    r#"{"key": "plain", "value": "imported"}"#,
+    r#"{"key": "timed", "value": "imported", "expires_at_ms": 9000000000000}"#,
+    r#"{"key": "set", "type": "set", "items": ["imported"]}"#,
+    r#"{"key": "list", "type": "list", "items": ["a"]}"#,
+    r#"{"key": "list", "type": "list", "items": ["b"], "more": true}"#,
+];
+
+/// Writes to the keys of [`LINES_OF_EACH_KIND`], runs `repeat`, and checks that those writes have lasted.
+async fn assert_newer_writes_outlast(node: &Node, repeat: impl Future<Output = Response>) {
+    for command in ["SET plain newer", "SET timed newer", "SADD set newer", "RPUSH list newer"] {
+        run_command(node, command).await;
+    }
+    repeat.await;
+    for (command, length) in [("STRLEN plain", 5), ("STRLEN timed", 5), ("SCARD set", 2), ("LLEN list", 3)] {
+        assert_eq!(run_command(node, command).await, RedisReply::Integer(length), "{command}");
+    }
+}
+
+#[test]
+fn an_import_with_an_idempotency_key_stores_each_line_once() {
+    crate::resp::tests::with_node(2, async |node| {
+        let key = ("idempotency-key", "job");
+        send_import(&node, 2, key, &LINES_OF_EACH_KIND).await;
+        assert_newer_writes_outlast(&node, send_import(&node, 2, key, &LINES_OF_EACH_KIND)).await;
+        run_command(&node, "DEL set").await;
+        send_import(&node, 4, key, &LINES_OF_EACH_KIND[2..]).await;
+        assert_eq!(run_command(&node, "EXISTS set").await, RedisReply::Integer(0));
+
+        // The first attempt gets only as far as the first of a key's two lines.
+        let twice = [r#"{"key": "plain", "value": "1"}"#, r#"{"key": "plain", "value": "22"}"#];
+        for (lines, length) in [(&twice[..1], 1), (&twice[..], 2), (&twice[..1], 2)] {
+            send_import(&node, 2, key, lines).await;
+            assert_eq!(run_command(&node, "STRLEN plain").await, RedisReply::Integer(length));
+        }
+
+        let more = r#"{"key": "list", "type": "list", "items": ["c"], "more": true}"#;
+        for count in [1, 2, 2] {
+            send_import(&node, 7, key, &[more; 2][..count]).await;
+        }
+        assert_eq!(run_command(&node, "LLEN list").await, RedisReply::Integer(5));
+    });
+}
+
+#[test]
+fn a_resent_part_replaces_only_keys_that_are_older_than_its_first_attempt() {
+    crate::resp::tests::with_node(2, async |node| {
+        run_command(&node, "SET late old").await;
+        run_command(&node, "SADD later old older").await;
+        let revisions = present_revisions(&node).await;
+        send_import(&node, 2, ("accept", "*/*"), &LINES_OF_EACH_KIND).await;
+        let unsent = [
+            r#"{"key": "late", "value": "imported"}"#,
+            r#"{"key": "later", "type": "set", "items": ["imported"]}"#,
+            r#"{"key": "missing", "value": "imported"}"#,
+        ];
+        let lines = [&LINES_OF_EACH_KIND[..], &unsent[..]].concat();
+        assert_newer_writes_outlast(&node, send_import(&node, 2, ("steadfast-import-since", &revisions[..]), &lines))
+            .await;
+        for (command, length) in [("STRLEN late", 8), ("SCARD later", 1), ("STRLEN missing", 8)] {
+            assert_eq!(run_command(&node, command).await, RedisReply::Integer(length), "{command}");
+        }
+    });
+}
+
+// See Known faults: a missing key leaves no sure trace of whether it had arrived.
+#[test]
+#[should_panic(expected = "a deleted key stays deleted")]
+fn known_fault_resumed_import_brings_back_a_deleted_key() {
+    crate::resp::tests::with_node(1, async |node| {
+        let revisions = present_revisions(&node).await;
+        send_import(&node, 2, ("accept", "*/*"), &LINES_OF_EACH_KIND).await;
+        run_command(&node, "DEL plain").await;
+        send_import(&node, 2, ("steadfast-import-since", &revisions[..]), &LINES_OF_EACH_KIND).await;
+        assert_eq!(run_command(&node, "EXISTS plain").await, RedisReply::Integer(0), "a deleted key stays deleted");
+    });
+}
+
 fn parse_line(text: &[u8]) -> Result<ImportLine, Box<Problem>> {
     lines::parse_line(text, Database::ZERO)
 }
