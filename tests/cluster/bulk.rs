@@ -336,7 +336,8 @@ fn import_from_a_cluster_resumes_after_the_command_is_killed() {
     let started = Instant::now();
     let mut killed = cli_command(&second.nodes[0], &["import", "first"], folder).spawn().expect("it runs");
     let kept = folder.join(format!("first{KILLED_AFTER}"));
-    eventually("part of it is acknowledged", || kept.exists().then_some(()));
+    let imported_lines = || serde_json::from_slice::<Value>(&std::fs::read(&kept).ok()?).ok()?["lines"].as_u64();
+    eventually("part of it is acknowledged", || imported_lines().filter(|lines| 0 < *lines));
     killed.kill().expect("a child of ours");
     killed.wait().expect("a child of ours");
     let again = run_cli(&second.nodes[0], &["import", "first"], folder);

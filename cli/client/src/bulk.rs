@@ -103,6 +103,28 @@ impl Client {
         self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
     }
 
+    /// Returns the shards' present revisions, for [`Client::import_part_again`]. `None`: the cluster is too old.
+    #[doc(hidden)]
+    pub async fn revisions_for_import(&self) -> Result<Option<String>, ClientError> {
+        // Every release takes a blank line, except in place of the manifest.
+        let call = import_request(import_target(3, false), Bytes::from_static(b"\n"));
+        let answer = self.send(ApiRequest { mutates: false, ..call }.with_header(header::IMPORT_SINCE, "now")).await?;
+        Ok(answer.headers.get(header::IMPORT_SINCE).and_then(|it| it.to_str().ok()).map(str::to_owned))
+    }
+
+    /// Like [`Client::import_part`], but keeps the keys that have been written since the shards had `revisions`.
+    #[doc(hidden)]
+    pub async fn import_part_again(
+        &self,
+        lines: Bytes,
+        first_line: u64,
+        revisions: &str,
+        part: ImportPart,
+    ) -> Result<ImportAnswer, ClientError> {
+        let call = import_request(import_target(first_line, false), lines).with_header(header::IMPORT_SINCE, revisions);
+        self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
+    }
+
     pub(super) async fn send_import(&self, target: String, lines: Bytes) -> Result<ImportAnswer, ClientError> {
         self.send(import_request(target, lines)).await?.parse_json(true)
     }

@@ -50,6 +50,8 @@ pub struct IdempotencyKey {
     sequence: u64,
     /// The index of the item of a batch that the key is for. Each item is a request of its own.
     item: u32,
+    /// Whether the text is made from what is written, so that the requests of two attempts need not be alike.
+    is_of_part: bool,
 }
 
 /// The refusal of an idempotency key that is empty or too long.
@@ -60,7 +62,16 @@ pub struct InvalidIdempotencyKey;
 impl IdempotencyKey {
     pub fn new(text: &[u8], sequence: u64) -> Result<Self, InvalidIdempotencyKey> {
         let is_valid = (1..=limits::IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len());
-        is_valid.then(|| Self { text: Bytes::copy_from_slice(text), sequence, item: 0 }).ok_or(InvalidIdempotencyKey)
+        let key = || Self { text: Bytes::copy_from_slice(text), sequence, item: 0, is_of_part: false };
+        is_valid.then(key).ok_or(InvalidIdempotencyKey)
+    }
+
+    /// Returns the key for one of the writes of a long request. `part` must tell that write from any other: a repeat
+    /// gets the recorded result even if its commands differ, as by a TTL that is counted from the present.
+    #[must_use]
+    pub fn for_part(&self, part: &[u8]) -> Self {
+        let hash = Sha256::new().chain_update(Sha256::digest(&self.text)).chain_update(part).finalize();
+        Self { text: Bytes::copy_from_slice(&hash), is_of_part: true, ..self.clone() }
     }
 
     /// Hashes the key with its user's `identity`: cryptographically, so that no user can find a key that names
@@ -80,6 +91,11 @@ impl Node {
             key.item = u32::try_from(index).expect("a batch is short");
         }
         self.with_modifiers(modifiers)
+    }
+
+    /// Returns a key for [parts](IdempotencyKey::for_part) that stays the caller's own in a write with full rights.
+    pub fn callers_idempotency_key(&self, key: &IdempotencyKey) -> Result<IdempotencyKey, RequestError> {
+        Ok(key.for_part(self.caller_identity()?.as_bytes()))
     }
 
     /// Returns whether the caller may bring about an effect that is in no log, such as a message. Of the attempts with
@@ -103,7 +119,7 @@ impl Node {
             }
             let text = Bytes::copy_from_slice(&hash.finalize());
             let beside = beside.unwrap_or_else(|| Key::try_from(text.clone()).expect("a hash is short"));
-            let idempotency_key = Some(IdempotencyKey { text, sequence: 0, item: u32::MAX });
+            let idempotency_key = Some(IdempotencyKey { text, sequence: 0, item: u32::MAX, is_of_part: false });
             let node = self.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
 
             // The request changes nothing. It differs in each attempt, so the record of the first refuses the others.
@@ -194,7 +210,7 @@ impl Node {
         let idempotency = Idempotency {
             id: key.id_for(&user),
             sequence: key.sequence,
-            fingerprint: fingerprint(),
+            fingerprint: if key.is_of_part { 0 } else { fingerprint() },
             ttl: TtlMs(u64::try_from(ttl.as_millis()).expect("the setting is bounded")),
             table_bytes_max: shares.table_bytes_max(&user, share_bytes, ttl) + reserve_bytes,
         };

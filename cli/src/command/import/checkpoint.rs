@@ -43,6 +43,16 @@ pub(super) struct ImportCheckpoint {
     /// The Redis key that has arrived in part. `lines` ends before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unfinished: Option<ImportedCollection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) in_flight: Option<LinesInFlight>,
+}
+
+/// The lines after the imported ones that have been sent, and of which any may have been stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LinesInFlight {
+    pub(super) last_line: u64,
+    /// The shards' revisions before those lines were first sent.
+    pub(super) revisions: String,
 }
 
 /// Stores the checkpoint, if the source is resumable.
@@ -66,15 +76,18 @@ impl ImportCheckpointFile {
     /// Returns the starting point: the beginning or, with `resume`, the checkpoint.
     pub(super) fn load_checkpoint_or_start_new(&self, name: &str, resume: bool) -> Result<ImportCheckpoint, CliError> {
         let Some(path) = &self.path else { return Ok(self.current.clone()) };
-        let kept = fs::read(path).ok();
-        let kept = kept.and_then(|text| serde_json::from_slice::<ImportCheckpoint>(&text).ok());
         let shown = path.display();
-        match kept {
+        match self.read() {
             None if resume => {
                 let why = "it has no interrupted import to resume";
                 Err(unusable_source_error(name, why, "omit --resume to start from the first key"))
             }
             None => Ok(self.current.clone()),
+            // To start over loses no progress.
+            Some(kept) if !resume && kept.lines == 0 && kept.unfinished.is_none() => {
+                self.remove();
+                Ok(self.current.clone())
+            }
             Some(kept) if !resume => {
                 let why = format!("an import of it was interrupted after line {}", kept.lines);
                 let advice = format!("--resume continues from there; to start over, remove {shown}");
@@ -92,6 +105,10 @@ impl ImportCheckpointFile {
                 },
             },
         }
+    }
+
+    fn read(&self) -> Option<ImportCheckpoint> {
+        serde_json::from_slice(&fs::read(self.path.as_ref()?).ok()?).ok()
     }
 
     /// Returns a flag of the interrupted import without which this one would overwrite other keys.
@@ -119,7 +136,9 @@ impl ImportCheckpointFile {
 
     /// Records that everything up to a line is imported.
     pub(super) fn save(&self, source: &mut ImportSource, lines: u64) -> Result<(), CliError> {
-        let Some(path) = &self.path else { return Ok(()) };
+        if !self.is_enabled() {
+            return Ok(());
+        }
         let unfinished = source.unfinished_collection(lines);
         let (lines, place) = source.resume_position(lines);
         let kept = ImportCheckpoint {
@@ -128,9 +147,24 @@ impl ImportCheckpointFile {
             skipped: source.skipped_memcached_keys(),
             passed_over_at: source.passed_over_at,
             unfinished,
+            in_flight: self.in_flight().filter(|it| lines < it.last_line),
             ..self.current.clone()
         };
-        write_checkpoint(path, &kept).map_err(|error| {
+        self.write(&kept)
+    }
+
+    pub(super) fn in_flight(&self) -> Option<LinesInFlight> {
+        self.read()?.in_flight
+    }
+
+    /// Records which lines are in flight, and leaves the progress as it is.
+    pub(super) fn set_in_flight(&self, in_flight: Option<LinesInFlight>) -> Result<(), CliError> {
+        self.write(&ImportCheckpoint { in_flight, ..self.read().unwrap_or_else(|| self.current.clone()) })
+    }
+
+    fn write(&self, kept: &ImportCheckpoint) -> Result<(), CliError> {
+        let Some(path) = &self.path else { return Ok(()) };
+        write_checkpoint(path, kept).map_err(|error| {
             let advice = "free disk space, then use --resume, which needs this file";
             unusable_source_error(&path.display().to_string(), &error.to_string(), advice)
         })
@@ -169,6 +203,10 @@ impl ImportCheckpointFile {
             let advice = "change to a writable directory: the import's progress is saved there";
             unusable_source_error(&path.display().to_string(), &error.to_string(), advice)
         })
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.path.is_some()
     }
 
     /// Whether there is an import to resume.

@@ -2,7 +2,7 @@
 //!
 //! The input is sent in sequential parts. After each is acknowledged, its last line number is saved
 //! in `FILE.import`, so an interrupted import can resume there, even after `kill -9`. An
-//! unacknowledged part may or may not be applied; resuming sends it again.
+//! unacknowledged part may or may not be applied; resuming [sends it again](sender).
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -18,6 +18,7 @@ use self::checkpoint::{ImportCheckpoint, ImportCheckpointFile};
 use self::error::unusable_source_error;
 use self::memcached::server::MemcachedServer;
 use self::redis::server::RedisServerScanner;
+use self::sender::PartSender;
 use self::source::{GZIP_MAGIC, ImportSource, decompress_if_gzip};
 use super::error::CliError;
 use super::stderr::{print_stderr, progress_bar};
@@ -37,6 +38,7 @@ mod lists;
 mod memcached;
 mod merge;
 pub(super) mod redis;
+mod sender;
 mod socket;
 pub(super) mod source;
 #[cfg(test)]
@@ -68,7 +70,7 @@ reason. Line N of a memcached is line N of the .keys file that the import writes
 
 Exits with 10 if keys were skipped, 6 if the import stopped and nothing after the reported line was
 imported (a Redis key is one or more lines), and 7 if some of it may have been. --resume resends
-that part, overwriting any later writes to those keys.";
+that part, and keeps those of its keys that have been written since it was first sent.";
 
 const REQUEST_LINES_MAX: u64 = 8_192;
 /// Bytes past which a request gets no more lines.
@@ -288,10 +290,13 @@ impl ImportCliArgs {
         let mut all = ImportAnswer { lines: source.lines_read, ..ImportAnswer::default() };
         let [low, high, ..] = RandomState::new().hash_one(()).to_le_bytes();
         let mut place = ImportPart { import_id: u16::from_le_bytes([low, high]), ..ImportPart::default() };
+        let mut sender = PartSender::new(client, keeper, self.if_absent);
         loop {
             let (first_line, mut part) = (source.lines_read + 1, Vec::new());
             while source.lines_read + 1 - first_line < REQUEST_LINES_MAX && part.len() < REQUEST_BYTES_MAX {
-                if !source.append_next_line(&mut part).map_err(|error| self.add_progress_to_error(error, all.lines))? {
+                let is_read =
+                    source.append_next_line(&mut part).map_err(|error| self.add_progress_to_error(error, all.lines))?;
+                if !is_read || sender.ends_part(source.lines_read) {
                     break;
                 }
             }
@@ -301,7 +306,8 @@ impl ImportCliArgs {
             source.check_goes_to(self.db)?;
             let is_continued = source.may_continue_collection(self.partial);
             place = ImportPart { continues: place.is_continued, is_continued, ..place };
-            let sent = client.import_part(part.into(), first_line, self.if_absent, place).await;
+            let sent = Box::pin(sender.send(part.into(), first_line..=source.lines_read, place)).await;
+            let sent = sent.map_err(|error| self.add_progress_to_error(error, all.lines))?;
             // A collection that began in an earlier part is imported only once it is whole.
             let imported_lines = |lines: u64| if lines < first_line { all.lines } else { lines };
             let mut done = sent.map_err(|error| {

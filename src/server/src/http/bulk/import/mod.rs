@@ -6,6 +6,9 @@
 //!
 //! A collection at the end of a window may go on, so it stays [staged](store) until a line ends it. Until then none of
 //! its lines counts as imported.
+//!
+//! The windows of two attempts may differ. So under an [idempotency key](repeat), no write stands for several lines,
+//! except the one that names a staged collection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +17,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use steadfast_backup::lines::import::{ImportContent, ImportExpiry, ImportLine, ImportRecord};
@@ -28,6 +32,7 @@ use steadfast_service::Node;
 use tokio::time::{Instant, timeout_at};
 
 use self::lines::{ImportLineReader, bad_line_error};
+use self::repeat::RepeatGuard;
 use self::store::{CollectionPart, EarlierItems, ImportLineOutcome, ImportStoreError, ImportWriter, StoreResult};
 use crate::access::secret;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
@@ -38,6 +43,7 @@ use crate::listener::DrainSignal;
 use crate::memory::ClientMemoryBudget;
 
 mod lines;
+mod repeat;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -94,9 +100,10 @@ struct ImportJob<'a> {
     done: ImportAnswer,
     /// The collection that the next line may continue.
     last: Option<OpenImportCollection>,
-    /// A line that has ended a staged collection, with its length. It begins the next window.
-    held_line: Option<(ImportLine, usize)>,
+    /// A line that has ended a window, with its text. It begins the next.
+    held_line: Option<(ImportLine, Bytes)>,
     staging_id: Option<u16>,
+    guard: RepeatGuard,
 }
 
 /// The collection that the previous line of an import was about, to which the next line may add items.
@@ -155,15 +162,39 @@ pub(super) async fn run_import(
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
     let staging_id = node.cluster_has(Feature::StagedImports).then_some(staging_id);
-    let mut import =
-        ImportJob { node, params, lines_read: before, keys_read: 0, done, last: None, held_line: None, staging_id };
+    // The cordon of a restore keeps all newer writes out.
+    let guard = if params.restore_attempt.is_some() {
+        RepeatGuard::None
+    } else {
+        RepeatGuard::of_request(node, &head.headers, params.if_absent)
+            .map_err(|problem| ImportFailure { problem, lines: 0 })?
+    };
+    let mut import = ImportJob {
+        node,
+        params,
+        lines_read: before,
+        keys_read: 0,
+        done,
+        last: None,
+        held_line: None,
+        staging_id,
+        guard,
+    };
     match Box::pin(import.run(ImportLineReader::new(body, &budget).within(node.tuning().request_limits), draining))
         .await
     {
         Ok(()) => {
             let result = import.last.as_ref().and_then(|last| last.result);
             import.done.passed_over = result.is_some_and(|result| result != ImportLineOutcome::Stored);
-            Ok(json_response(StatusCode::OK, &import.done))
+            let mut revisions = None;
+            if staging_id.is_some() && repeat::asks_for_revisions(&head.headers) {
+                revisions = Some(Box::pin(repeat::read_revisions(node, params.timeout)).await);
+            }
+            let mut response = json_response(StatusCode::OK, &import.done);
+            if let Some(revisions) = revisions {
+                response.headers_mut().insert(header::IMPORT_SINCE, revisions);
+            }
+            Ok(response)
         }
         Err(problem) => Err(ImportFailure { problem, lines: import.done.lines }),
     }
@@ -250,7 +281,7 @@ impl ImportJob<'_> {
         while window.count < limits::IMPORT_WINDOW_KEYS_MAX && window.bytes < limits::IMPORT_WINDOW_BYTES_MAX {
             // Yield, so that buffered lines do not starve other tasks.
             tokio::task::consume_budget().await;
-            let (line, bytes) = if let Some(held) = self.held_line.take() {
+            let (line, text) = if let Some(held) = self.held_line.take() {
                 held
             } else {
                 let deadline = Instant::now() + self.params.timeout;
@@ -268,28 +299,40 @@ impl ImportJob<'_> {
                 let line = self.parse_line(&text, deadline).await;
                 // The collection before a bad line is whole, unless that line was meant to continue it.
                 window.ends_collection = line.is_err() && !text.windows(MORE.len()).any(|it| it == MORE);
-                (line?, text.len())
+                (line?, text)
             };
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
             window.ends_collection = matches!(line, ImportLine::Put(_) | ImportLine::End(_) | ImportLine::Manifest(_));
-            if window.ends_collection && self.staged().is_some() {
-                self.held_line = Some((line, bytes));
+            let is_recorded = self.guard.has_records();
+            let needs_own_write =
+                is_recorded && matches!(&line, ImportLine::Put(put) if window.puts.contains_key(&put.key));
+            if needs_own_write || (window.ends_collection && self.staged().is_some()) {
+                self.held_line = Some((line, text));
                 break;
             }
             let taken = self.validate_line_into_action(line)?;
             window.ends_collection = false;
             self.lines_read += 1;
+            let mut is_added_in_place = false;
             match taken {
                 ImportAction::Put(put) => {
+                    self.guard.begin_key(&put.key, self.lines_read, &text);
                     window.add_record(put, self.lines_read, self.params.if_absent, self.node.wall_ms());
                     self.keys_read += 1;
                 }
-                ImportAction::MoreItems(last, items) => window.add_more_items(last, items, self.lines_read),
+                ImportAction::MoreItems(last, items) => {
+                    self.guard.continue_key(&last.key, self.lines_read, &text);
+                    is_added_in_place = last.result == Some(ImportLineOutcome::Stored) && !last.is_staged;
+                    window.add_more_items(last, items, self.lines_read);
+                }
                 ImportAction::Nothing => {}
             }
             window.count += 1;
-            window.bytes += bytes;
+            window.bytes += text.len();
             window.last_line = self.lines_read;
+            if is_recorded && is_added_in_place {
+                break;
+            }
         }
         Ok(true)
     }
@@ -377,8 +420,10 @@ impl ImportJob<'_> {
         };
         let deadline = Instant::now() + self.params.timeout;
         let (node, if_absent) = (self.node, self.params.if_absent);
-        let groups = group_by_shard(node, window.puts.into_values(), if_absent);
-        let writer = ImportWriter { node, if_absent, staging_id: self.staging_id, deadline };
+        let guard = self.guard.clone();
+        let is_each_alone = if_absent || !matches!(guard, RepeatGuard::None);
+        let groups = group_by_shard(node, window.puts.into_values(), is_each_alone);
+        let writer = ImportWriter { node, if_absent, staging_id: self.staging_id, guard: &guard, deadline };
         let writes: FuturesUnordered<_> = groups.into_iter().map(|it| store_group(writer, it, &part_of)).collect();
         let mut writes = writes.flat_map(stream::iter);
         let mut failed: BTreeMap<u64, ImportStoreError> = BTreeMap::new();
@@ -407,6 +452,7 @@ impl ImportJob<'_> {
         }
         if failed.is_empty() {
             self.done.lines = self.staged().map_or(window.last_line, |it| it.first_line - 1);
+            self.guard.end_window(self.last.as_ref().filter(|last| last.is_staged).map(|last| &last.key));
             return Ok(());
         }
         Err(self.batch_failures_to_problem(&failed, last_done, window.last_line))
@@ -443,7 +489,7 @@ impl ImportJob<'_> {
         );
         let hint = format!(
             "resume from line {first} with first_line={first}; this overwrites newer writes to \
-             those keys unless you add if_absent=true"
+             those keys unless you add if_absent=true, or both requests have the same Idempotency-Key"
         );
         let title = "The import may be partly applied";
         let unknown = ErrorCode::OutcomeUnknown.with_title(title, detail, hint);
@@ -551,14 +597,14 @@ fn has_field_deadlines(record: &ImportRecord) -> bool {
 fn group_by_shard(
     node: &Node,
     keys: impl Iterator<Item = ImportWinningLineForKey>,
-    if_absent: bool,
+    is_each_alone: bool,
 ) -> Vec<Vec<ImportWinningLineForKey>> {
     let shard_of = node.commands().slot_to_shard_fn();
     let (mut groups, mut open) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for line in keys {
         let key = line.put.key.as_bytes();
         let is_small = matches!(&line.put.content, ImportContent::Value(it) if key.len() + it.as_bytes().len() <= GROUPED_KEY_BYTES_MAX);
-        let Some(shard) = shard_of(Slot::for_key_bytes(key)).filter(|_| !if_absent && is_small) else {
+        let Some(shard) = shard_of(Slot::for_key_bytes(key)).filter(|_| !is_each_alone && is_small) else {
             groups.push(vec![line]);
             continue;
         };

@@ -14,6 +14,7 @@ use steadfast_codec::Feature;
 use steadfast_codec::types::{Key, LogTime, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse};
 use steadfast_service::Node;
+use steadfast_service::modifiers::WriteModifiers;
 use steadfast_state::commands::following::staging::{STAGING_TTL, staging_key};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -23,6 +24,7 @@ use steadfast_state::failure::Failure;
 use steadfast_state::permissions::AccessDenied;
 use tokio::time::{Instant, sleep};
 
+use super::repeat::RepeatGuard;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 
 /// Back-off when a node is overloaded.
@@ -40,6 +42,7 @@ pub(super) struct ImportWriter<'a> {
     pub(super) if_absent: bool,
     /// Keeps this import's staging keys apart from others. `None`: the cluster's release builds collections in place.
     pub(super) staging_id: Option<u16>,
+    pub(super) guard: &'a RepeatGuard,
     pub(super) deadline: Instant,
 }
 
@@ -78,8 +81,10 @@ pub(super) struct ImportStoreError {
 pub(super) type StoreResult = Result<ImportLineOutcome, ImportStoreError>;
 
 impl ImportWriter<'_> {
-    /// Stores strings of one shard with one request. Either all have a deadline or none has, and with `if_absent` there
-    /// is one string. `None`: they must be stored [one by one](Self::store_key), which tells which is at fault.
+    /// Stores strings of one shard with one request. Either all have a deadline or none has, and with `if_absent` or
+    /// a guard there is one string.
+    ///
+    /// `None`: they must be stored [one by one](Self::store_key), which tells which is at fault.
     pub(super) async fn store_strings(self, records: &[&ImportRecord]) -> Option<Vec<StoreResult>> {
         if !self.node.cluster_has(Feature::AtomicLimits) {
             return None;
@@ -102,7 +107,7 @@ impl ImportWriter<'_> {
             (2.., 0) => WriteRequest::transaction(Vec::new(), puts, Vec::new(), 0),
             _ => return None,
         };
-        let result = match self.write(request).await.map(|response| response.body) {
+        let result = match self.replace_key(&records[0].key, request, 0).await.map(|response| response.body) {
             Ok(WriteResult::ConditionFailed { .. }) => Ok(ImportLineOutcome::Kept),
             Ok(result @ WriteResult::Executed { .. }) if result.call_replies().all(|it| it.failure().is_none()) => {
                 Ok(ImportLineOutcome::Stored)
@@ -139,10 +144,12 @@ impl ImportWriter<'_> {
         };
         let Ok(ttl) = expiry.remaining_ttl(self.node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
         let put = KeyCommand::Put { key: key.clone(), value, ttl };
-        let written = self.write(WriteRequest::single(put, self.if_absent.then_some(Predicate::Absent))).await;
-        let is_kept =
-            matches!(written.map_err(|it| self.to_store_error(&it, false))?.body, WriteResult::ConditionFailed { .. });
-        Ok(if is_kept { ImportLineOutcome::Kept } else { ImportLineOutcome::Stored })
+        let request = WriteRequest::single(put, self.if_absent.then_some(Predicate::Absent));
+        let written = self.replace_key(key, request, 0).await.map_err(|error| self.to_store_error(&error, false))?;
+        // The result may be the recorded one of a batch that has failed.
+        let Some(replies) = replies_of(written.body, false)? else { return Ok(ImportLineOutcome::Kept) };
+        let failure = replies.iter().find_map(RedisReply::failure);
+        failure.map_or(Ok(ImportLineOutcome::Stored), |why| Err(items_refused(why, false)))
     }
 
     async fn store_collection(self, record: &ImportRecord, items: &[ImportItems], part: CollectionPart) -> StoreResult {
@@ -159,7 +166,9 @@ impl ImportWriter<'_> {
             count_for_one_request(&calls) == calls.len()
         };
         let staging_id = self.staging_id.filter(|_| part.earlier != EarlierItems::Stored);
-        let Some(staging_id) = staging_id.filter(|_| !(is_whole && takes_one_write())) else {
+        // Another attempt may find the collection at the end of a window, and must be able to read the same record.
+        let is_recorded = self.guard.has_records();
+        let Some(staging_id) = staging_id.filter(|_| is_recorded || !(is_whole && takes_one_write())) else {
             return self.add_items(record, &record.key, items, part).await;
         };
         self.authorize_items(&record.key, items).map_err(|denied| self.to_store_error(&denied.into(), false))?;
@@ -175,7 +184,8 @@ impl ImportWriter<'_> {
             Err(error) => Err(ImportStoreError { is_partial: false, ..error }),
             added => return added,
         };
-        if !matches!(result, Ok(ImportLineOutcome::Stored))
+        // A recorded result leaves this attempt's staging key behind.
+        if (is_recorded || !matches!(result, Ok(ImportLineOutcome::Stored)))
             && let Err(error) = loader.write(batch(&staging.key, None, vec![call_on(&staging.key, "DEL", [])])).await
         {
             tracing::debug!(%error, "a staging key is left to expire");
@@ -200,7 +210,7 @@ impl ImportWriter<'_> {
         let due_ms = |TtlMs(ms)| if let ImportExpiry::At(due_ms) = record.expiry { due_ms } else { now_ms + ms };
         let deadline = ttl.map(|ttl| LogTime(due_ms(ttl).saturating_add_signed(lead_ms).min(i64::MAX.unsigned_abs())));
         let calls = vec![call_on(staging, "EXISTS", []), RedisCall::name_staged(staging, key, deadline, false)];
-        let done = self.write(batch(key, self.if_absent.then_some(Revision(0)), calls)).await;
+        let done = self.replace_key(key, batch(key, self.if_absent.then_some(Revision(0)), calls), 0).await;
         match replies_of(done.map_err(|error| self.to_store_error(&error, false))?.body, false)?.as_deref() {
             None => Ok(ImportLineOutcome::Kept),
             Some([RedisReply::Integer(0), _]) if part.may_be_empty => Ok(ImportLineOutcome::Expired),
@@ -221,7 +231,7 @@ impl ImportWriter<'_> {
         let (ImportRecord { key, expiry, .. }, mut in_part) = (record, part.earlier != EarlierItems::None);
         let is_in_place = key == named;
         let lead_ms = self.node.keys().log_time_lead_ms(key.as_bytes());
-        let (mut lines, mut adds) = (items.iter(), VecDeque::new());
+        let (mut lines, mut adds, mut step) = (items.iter(), VecDeque::new(), 0);
         loop {
             if adds.is_empty() {
                 let Some(line) = lines.next() else { return Ok(ImportLineOutcome::Stored) };
@@ -235,7 +245,9 @@ impl ImportWriter<'_> {
             }
             // Set each time: if the key expires midway, the rest must not live forever.
             calls.extend(ttl.map(|ttl| self.expiry_call(record, ttl)));
-            let done = self.write(batch(named, (self.if_absent && !in_part).then_some(Revision(0)), calls)).await;
+            let request = batch(named, (self.if_absent && !in_part).then_some(Revision(0)), calls);
+            let is_guarded = is_in_place && (!in_part || self.guard.has_records());
+            let done = if is_guarded { self.replace_key(key, request, step).await } else { self.write(request).await };
             let done = done.map_err(|error| self.to_store_error(&error, in_part))?;
             let Some(replies) = replies_of(done.body, in_part && is_in_place)? else {
                 return Ok(ImportLineOutcome::Kept);
@@ -248,7 +260,7 @@ impl ImportWriter<'_> {
             if let Some(why) = replies.iter().find_map(RedisReply::failure) {
                 return Err(items_refused(why, is_in_place));
             }
-            in_part = true;
+            (in_part, step) = (true, step + 1);
         }
     }
 
@@ -263,6 +275,56 @@ impl ImportWriter<'_> {
     fn log_time_of(self, key: &Key, wall_ms: u64) -> Bytes {
         let wall_ms = i64::try_from(wall_ms).unwrap_or(i64::MAX);
         wall_ms.saturating_add(self.node.keys().log_time_lead_ms(key.as_bytes())).max(1).to_string().into()
+    }
+
+    /// Sends a write that readers of `key` see, unless it is a repeat. `step` counts such writes for the same lines.
+    async fn replace_key(
+        self,
+        key: &Key,
+        request: WriteRequest,
+        step: usize,
+    ) -> Result<ShardResponse<WriteResult>, RequestError> {
+        match self.guard {
+            RepeatGuard::None => self.write(request).await,
+            RepeatGuard::Records(records) => {
+                let modifiers =
+                    WriteModifiers { idempotency_key: Some(records.key_for(key)), ..WriteModifiers::default() };
+                let node = self.node.with_modifiers(modifiers).for_batch_item(step);
+                Box::pin(ImportWriter { node: &node, ..self }.write(request)).await
+            }
+            RepeatGuard::Since(revisions) => {
+                Box::pin(self.write_unless_newer(key, request, revisions.of_key(key))).await
+            }
+        }
+    }
+
+    /// Sends a write whose condition fails if `key` has been written since its shard had the revision `since`.
+    async fn write_unless_newer(
+        self,
+        key: &Key,
+        mut request: WriteRequest,
+        since: Revision,
+    ) -> Result<ShardResponse<WriteResult>, RequestError> {
+        // The caller may lack the right to read. The write is sent in any case, and is checked as the caller's.
+        let reader = self.node.with_full_rights();
+        loop {
+            let read = reader.keys().read_unchanged_condition(key.clone(), self.deadline).await?;
+            let Predicate::Unchanged { revision, .. } = read.predicate else { unreachable!("its name says so") };
+            let is_older = Revision(0) < revision && revision <= since;
+            let predicate = match (request.batch_options().is_some(), is_older) {
+                (true, true) => Predicate::Unchanged { revision, since: None },
+                (true, false) => Predicate::Unchanged { revision: Revision(0), since: None },
+                (false, true) => Predicate::RevisionIs(revision),
+                (false, false) => Predicate::Absent,
+            };
+            request.conditions.clear();
+            request.conditions.push(Condition { key: key.clone(), predicate });
+            let response = self.write(request.clone()).await?;
+            // The older key may have expired just now.
+            if !is_older || !matches!(response.body, WriteResult::ConditionFailed { .. }) {
+                return Ok(response);
+            }
+        }
     }
 
     /// Backs off while the node is overloaded, because imports have the lowest priority.
