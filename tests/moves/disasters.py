@@ -121,15 +121,66 @@ def room_for_a_confined_user(bed: Testbed) -> None:
     ask(redis_port(ours), "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     fill(ours, "cart/", 1_200)
     bed.expect(ours, ["backup", "-f", "backup"])
-    ours.cli("role", "set", "shop", "--write", "cart/")
-    ours.cli("user", "set", "web", "--role", "shop")
-    (bed.folder / "web.token").write_text(ours.cli("token", "create", "web", "test"))
-    ours.login_flags = ["--token-file=web.token"]
+    confine_to_carts(bed, ours)
     # The keys that it replaces make the room.
     bed.expect(ours, restore)
     ask(redis_port(ours), "FLUSHALL")
     fill(ours, "other/", 1_200)
     bed.expect(ours, restore, 9, "do not fit")
+
+
+def confine_to_carts(bed: Testbed, cluster: Cluster) -> None:
+    """Makes further commands those of a user who may write only `cart/`."""
+    cluster.cli("role", "set", "shop", "--write", "cart/")
+    cluster.cli("user", "set", "web", "--role", "shop")
+    (bed.folder / "web.token").write_text(cluster.cli("token", "create", "web", "test"))
+    cluster.login_flags = [f"--token-file={bed.folder / 'web.token'}"]
+
+
+def quota_of_a_confined_user(bed: Testbed) -> None:
+    """Nor does it exceed a quota. The user sees no namespace of other keys."""
+    bed.secure(has_tls=False, has_logins=True)
+    ours, restore = bed.cluster(1, 2), ["restore", "backup", "--prefix", "cart/old/", "--yes"]
+    fill(ours, "cart/old/", 200)
+    bed.expect(ours, ["backup", "-f", "backup"])
+    ask(redis_port(ours), "FLUSHALL")
+    ours.cli("namespace", "set", "carts", "--prefix", "cart/", "--quota", "300KiB", "--policy", "allkeys-lru")
+    ours.cli("namespace", "set", "salaries", "--prefix", "pay/", "--quota", "1MiB")
+    fill(ours, "cart/new/", 200)
+    confine_to_carts(bed, ours)
+    bed.expect(ours, restore, 9, "do not fit")
+    assert ask(redis_port(ours), "DBSIZE") == 200
+    assert "salaries" not in bed.expect(ours, ["namespace", "list"], says="carts")
+    ask(redis_port(ours), "FLUSHALL")
+    bed.expect(ours, restore)
+
+
+def repeat_of_a_confined_user(bed: Testbed) -> None:
+    """Its repeat means the same instant, and a large key is whole meanwhile."""
+    bed.secure(has_tls=False, has_logins=True)
+    ours, archive = bed.cluster(1, 1), bed.folder / "archive"
+    for _ in range(7):
+        ask(redis_port(ours), "RPUSH", "cart/jobs", *1_000 * ["x" * 1_000])
+    stream = bed.start(ours, "stream", "--to", str(archive), "--every", "200ms")
+    await_mark(archive, stream)
+    confine_to_carts(bed, ours)
+
+    def passes(sent_bytes: int) -> bool:
+        if 6 << 20 < sent_bytes:
+            first.process.kill()
+        return sent_bytes <= 6 << 20
+
+    port = bed.relay(lambda: ours.ports(1)["http"], passes)
+    restore = ["restore", str(archive), "--prefix", "cart/", "--yes"]
+    first = bed.start_program("restore", *ours.command(*restore, endpoint=f"{ours.scheme}://{HOST}:{port}"))
+    first.expect_end(-9, "replace")
+    assert ask(redis_port(ours), "LLEN", "cart/jobs") == 7_000
+    ask(redis_port(ours), "DEL", "cart/jobs")
+    await_mark(archive, stream)
+    ask(redis_port(ours), "SET", "cart/later", "1")
+    await_mark(archive, stream)
+    bed.expect(ours, restore, says="repeating the earlier restore")
+    assert ask(redis_port(ours), "KEYS", "*") == ["cart/jobs"] and not list(bed.folder.glob("*.intent"))
 
 
 def limits_of_a_namespace(bed: Testbed) -> None:
