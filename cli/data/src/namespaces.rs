@@ -1,9 +1,20 @@
 //! What the namespaces of a cluster would do to keys that are copied into it.
 
+use std::collections::BTreeMap;
+
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::escape::escape_line;
+use steadfast_client::api::namespace::NamespaceView;
 use steadfast_client::api::units::format_size;
 use steadfast_client::{Client, ClientError};
+
+pub(crate) async fn visible_namespaces(client: &Client) -> Result<BTreeMap<String, NamespaceView>, ClientError> {
+    match client.namespaces().await {
+        // Releases before 0.6 show them only to administrators.
+        Err(error) if error.exit() == Exit::NotAuthorised => Ok(BTreeMap::new()),
+        listed => Ok(listed?.namespaces),
+    }
+}
 
 /// Returns a warning for each limit that applies to keys with `prefix`. Default TTLs apply only to those that are `imported`.
 pub(crate) async fn namespace_warnings(
@@ -12,12 +23,7 @@ pub(crate) async fn namespace_warnings(
     imported: bool,
 ) -> Result<Vec<String>, ClientError> {
     let mut warnings = Vec::new();
-    let namespaces = match client.namespaces().await {
-        // Only an administrator may see them.
-        Err(error) if error.exit() == Exit::NotAuthorised => return Ok(warnings),
-        listed => listed?.namespaces,
-    };
-    for (name, namespace) in namespaces {
+    for (name, namespace) in visible_namespaces(client).await? {
         let (name, own) =
             (escape_line(name.as_bytes()), namespace.prefix.strip_suffix('*').unwrap_or_default().as_bytes());
         if own.starts_with(prefix) || prefix.starts_with(own) {

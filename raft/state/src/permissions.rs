@@ -217,6 +217,12 @@ impl UserRights {
         self.0.iter().any(|grant| !grant.write.is_empty())
     }
 
+    /// Whether the user may write some key that begins with `prefix`, ignoring rules about commands.
+    pub fn may_write_under(&self, prefix: &[u8]) -> bool {
+        let mut granted = self.0.iter().flat_map(|it| it.allowed_prefixes(RequiredAccess::Write));
+        granted.any(|granted| prefix.starts_with(granted) || granted.starts_with(prefix))
+    }
+
     /// Checks a command on these keys or channels.
     pub fn check_access<'a>(
         &self,

@@ -1,5 +1,9 @@
 //! Makes a repeated restore mean the same instant, although "ten minutes ago" and "the latest" have moved on. The cluster
-//! keeps what each restore is about, and writes that to its audit log.
+//! keeps what each restore is about, and writes that to its audit log. Where it cannot, as for a user who is no
+//! administrator, a file in the current directory keeps it until the restore has ended.
+
+use std::fs;
+use std::path::PathBuf;
 
 use steadfast_backup::checkpoint::RestoreIntent;
 use steadfast_backup::format::BackupHeader;
@@ -8,7 +12,7 @@ use steadfast_cli::exit::Exit;
 use steadfast_state::keyspace::checkpoints::checkpoint_of_intent;
 
 use crate::archive::name::{format_instant, short_id};
-use crate::environment::wall_ms;
+use crate::environment::{say, wall_ms};
 use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
 
 /// After so long, the same words may as well be about another mistake.
@@ -40,6 +44,10 @@ impl RequestedRestore {
         checkpoint_of_intent(&Vec::from_iter(selection))
     }
 
+    fn file(&self) -> PathBuf {
+        format!("restore-{:04x}.intent", self.checkpoint()).into()
+    }
+
     /// Returns the earlier restore that this one repeats, if there is one.
     pub(super) async fn find_earlier(&self, cluster: &TargetCluster) -> Result<Option<RestoreIntent>, CliError> {
         if self.ago_ms.is_none() {
@@ -49,12 +57,12 @@ impl RequestedRestore {
             Err(error) if error.exit() == Exit::NotAuthorised => false,
             has_patch_loads => has_patch_loads.map_err(unasked)?,
         };
-        if !has_intents {
-            return Ok(None);
-        }
-        let earlier =
-            serde_json::from_slice(&cluster.read_checkpoint(self.checkpoint()).await.map_err(unasked)?.stored);
-        earlier.map_or(Ok(None), |earlier| self.if_repeat_of(earlier, wall_ms()))
+        let stored = if has_intents {
+            cluster.read_checkpoint(self.checkpoint()).await.map_err(unasked)?.stored.to_vec()
+        } else {
+            fs::read(self.file()).unwrap_or_default()
+        };
+        serde_json::from_slice(&stored).map_or(Ok(None), |earlier| self.if_repeat_of(earlier, wall_ms()))
     }
 
     fn if_repeat_of(&self, earlier: RestoreIntent, now_ms: u64) -> Result<Option<RestoreIntent>, CliError> {
@@ -88,6 +96,28 @@ impl RequestedRestore {
         backup: &BackupHeader,
         has_ended: bool,
     ) -> Result<(), LoadError> {
+        cluster.overwrite(sender, self.checkpoint(), self.encoded_intent(backup, has_ended).into()).await
+    }
+
+    /// Like [`Self::record`], for a restore that begins. A date needs no record.
+    pub(super) fn record_in_file(&self, backup: &BackupHeader) {
+        if self.ago_ms.is_none() {
+            self.remove_file();
+        } else if let Err(error) = fs::write(self.file(), self.encoded_intent(backup, false)) {
+            let instant = format_instant(backup.taken_at.0);
+            say(&format!(
+                "warning: {} cannot be written ({error}), so give a repeat `--at {instant}`",
+                self.file().display()
+            ));
+        }
+    }
+
+    pub(super) fn remove_file(&self) {
+        // There may be none. A repeat that finds a leftover says which instant it takes.
+        fs::remove_file(self.file()).ok();
+    }
+
+    fn encoded_intent(&self, backup: &BackupHeader, has_ended: bool) -> Vec<u8> {
         let (earlier, now_ms) = (self.earlier.as_ref().filter(|it| it.cluster == short_id(backup.cluster)), wall_ms());
         let intent = RestoreIntent {
             part: self.part.clone(),
@@ -99,8 +129,7 @@ impl RequestedRestore {
             has_ended,
             first_ended_at_ms: earlier.and_then(|it| it.first_ended_at_ms).or(has_ended.then_some(now_ms)),
         };
-        let intent = serde_json::to_vec(&intent).expect("numbers become JSON");
-        cluster.overwrite(sender, self.checkpoint(), intent.into()).await
+        serde_json::to_vec(&intent).expect("numbers become JSON")
     }
 }
 

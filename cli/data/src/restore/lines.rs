@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use steadfast_backup::lines::export::key_lines;
+use steadfast_client::api::bulk::Line;
 use steadfast_codec::types::LogTime;
 use steadfast_state::machine::StoredKeyValue;
 
@@ -25,6 +26,12 @@ pub(crate) fn import_bodies(keys: &[StoredKeyValue], now: LogTime) -> impl Itera
         }
         (!body.is_empty()).then(|| body.into())
     })
+}
+
+/// Whether one of the [`import_bodies`] begins within the last key of the one before.
+pub(super) fn continues_key(body: &[u8]) -> bool {
+    let first = body.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    serde_json::from_slice::<Line>(first).is_ok_and(|line| line.more)
 }
 
 /// Whether [`import_bodies`] may divide a key.

@@ -520,6 +520,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .error_statuses(&[400, 403, 408, 413, 415, 503, 504]),
     declare_route("GET", "/v1/namespaces", "namespaces", View(namespaces::handle_list_namespaces))
         .summary("Lists namespaces: key prefixes with their own settings.")
+        .with_metric_label_and_access("cluster", RequiredAccess::Login)
         .responses(NAMESPACES),
     declare_route("PUT", "/v1/namespaces/{name}", "setNamespace", call!(namespaces::handle_set_namespace))
         .summary("Creates a namespace, or replaces all its settings.")

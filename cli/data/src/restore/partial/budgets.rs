@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use steadfast_cli::output::escape::escape_line;
-use steadfast_client::Client;
 use steadfast_client::api::backup::RestoreTarget;
+use steadfast_client::api::namespace::NamespaceView;
 use steadfast_client::api::routing::Shard;
 use steadfast_client::api::units::format_size;
+use steadfast_client::{Client, ClientError};
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_state::entry::call::RedisCall;
@@ -15,6 +16,7 @@ use steadfast_state::entry::namespace::NamespaceTable;
 use steadfast_state::machine::StoredKeyValue;
 
 use crate::load::cluster::{LoadError, TargetCluster};
+use crate::namespaces::visible_namespaces;
 
 #[derive(Debug, Default)]
 pub(super) struct Budgets {
@@ -73,44 +75,63 @@ impl Budgets {
             let used_bytes = sum(own.filter_map(slot_in).flat_map(all_keys).collect()).await?;
             budgets.push(Budget::of_node(node, shards, evicts, bytes_max, used_bytes));
         }
-        let mut value_limits = Vec::new();
+        let mut all = Self { budgets, ..Self::default() };
         for (name, namespace) in client.namespaces().await?.namespaces {
-            let name = format!("the namespace {}", escape_line(name.as_bytes()));
-            let prefix = namespace.prefix.strip_suffix('*').unwrap_or_default().as_bytes();
-            if let Some(bytes_max) = namespace.max_value_bytes {
-                value_limits.push(ValueLimit { namespace: name.clone(), prefix: prefix.to_vec(), bytes_max });
-            }
-            let Some(quota_bytes) = namespace.quota_bytes else { continue };
-            let its_keys = |slot| RedisCall::bytes_of_prefix(slot, Database::ZERO, prefix);
-            let used = cluster.read_numbers(&Vec::from_iter(shards.iter().filter_map(slot_in).map(its_keys))).await?;
-            let scope_of = |slots| BudgetScope { slots, prefix: Some(prefix.to_vec()) };
-            let all_bytes = used.iter().sum();
-            budgets.push(Budget::new(name.clone(), scope_of(vec![(0, Slot::COUNT - 1)]), quota_bytes, all_bytes));
-            let Some(policy) = namespace.policy.filter(|it| it != "noeviction" && 1 < used.len()) else { continue };
-            // A shard evicts at its share, and the room that the restore makes in other shards comes too late for that.
-            let free_bytes = quota_bytes.saturating_sub(all_bytes);
-            for (shard, used_bytes) in shards.iter().filter(|it| !it.slots.is_empty()).zip(used) {
-                let slot_count = shard.slots.iter().map(|(first, last)| (*first..=*last).len() as u64).sum();
-                let by_slots = NamespaceTable::fraction_of_quota(quota_bytes, slot_count, Slot::COUNT.into());
-                let share = if policy.starts_with("allkeys") { used_bytes + free_bytes } else { by_slots };
-                let scope = scope_of(shard.slots.clone());
-                budgets.push(Budget::new(format!("{name} in s{}", shard.id), scope, share, used_bytes));
-            }
+            let its_keys = |slot| RedisCall::bytes_of_prefix(slot, Database::ZERO, prefix_of(&namespace));
+            let calls = shards.iter().filter_map(slot_in).filter(|_| namespace.quota_bytes.is_some()).map(its_keys);
+            let used = cluster.read_numbers(&Vec::from_iter(calls)).await?;
+            all.add_namespace(&name, &namespace, shards, (used.iter().sum(), Some(&used[..])));
         }
-        Ok(Self { budgets, value_limits, refusal: None })
+        Ok(all)
     }
 
-    /// Reads what any user may see: the memory of the nodes that answer, but no namespace.
-    pub(super) async fn read_for_user(client: &Client) -> Self {
+    /// Reads what any user may see: the statistics of the nodes that answer, and the namespaces in which it may write.
+    pub(super) async fn read_for_user(client: &Client) -> Result<Self, ClientError> {
         let shards = &client.routing_table().await.unwrap_or_default().shards;
         let nodes = BTreeSet::from_iter(shards.iter().flat_map(|shard| shard.replicas.iter().copied()));
-        let budget_of = |node: u32| async move {
-            let stats = client.cache_stats_of_node(node).await.ok()?;
-            let evicts = stats.policy != "noeviction";
-            Some(Budget::of_node(node, shards, evicts, stats.memory_bytes_max?, stats.memory_bytes))
+        let stats_of = |node: u32| async move { Some((node, client.cache_stats_of_node(node).await.ok()?)) };
+        let stats = Vec::from_iter(join_all(nodes.into_iter().map(stats_of)).await.into_iter().flatten());
+        let budgets = stats.iter().filter_map(|(node, it)| {
+            Some(Budget::of_node(*node, shards, it.policy != "noeviction", it.memory_bytes_max?, it.memory_bytes))
+        });
+        let mut all = Self { budgets: budgets.collect(), ..Self::default() };
+        for (name, namespace) in visible_namespaces(client).await? {
+            let used_bytes = stats.iter().filter_map(|(_, it)| it.namespaces.get(&name)).map(|it| it.bytes).sum();
+            all.add_namespace(&name, &namespace, shards, (used_bytes, None));
+        }
+        Ok(all)
+    }
+
+    /// Adds the limits of a namespace, given the bytes of its keys: in all, and in each shard if that is known.
+    fn add_namespace(
+        &mut self,
+        name: &str,
+        namespace: &NamespaceView,
+        shards: &[Shard],
+        (all_bytes, used): (u64, Option<&[u64]>),
+    ) {
+        let (name, prefix) = (format!("the namespace {}", escape_line(name.as_bytes())), prefix_of(namespace));
+        if let Some(bytes_max) = namespace.max_value_bytes {
+            self.value_limits.push(ValueLimit { namespace: name.clone(), prefix: prefix.to_vec(), bytes_max });
+        }
+        let Some(quota_bytes) = namespace.quota_bytes else { return };
+        let scope_of = |slots| BudgetScope { slots, prefix: Some(prefix.to_vec()) };
+        self.budgets.push(Budget::new(name.clone(), scope_of(vec![(0, Slot::COUNT - 1)]), quota_bytes, all_bytes));
+        let shards = Vec::from_iter(shards.iter().filter(|it| !it.slots.is_empty()));
+        let Some(policy) = namespace.policy.as_deref().filter(|it| *it != "noeviction" && 1 < shards.len()) else {
+            return;
         };
-        let budgets = join_all(nodes.into_iter().map(budget_of)).await;
-        Self { budgets: budgets.into_iter().flatten().collect(), ..Self::default() }
+        // A shard evicts at its share, and the room that the restore makes in other shards comes too late for that.
+        let free_bytes = quota_bytes.saturating_sub(all_bytes);
+        for (index, shard) in shards.into_iter().enumerate() {
+            let slot_count = shard.slots.iter().map(|(first, last)| (*first..=*last).len() as u64).sum();
+            let by_slots = NamespaceTable::fraction_of_quota(quota_bytes, slot_count, Slot::COUNT.into());
+            // What is unknown counts as nothing, so that no restore that fits is refused.
+            let used_bytes = used.map_or(0, |used| used[index]);
+            let share = if policy.starts_with("allkeys") { used_bytes + free_bytes } else { by_slots };
+            let scope = scope_of(shard.slots.clone());
+            self.budgets.push(Budget::new(format!("{name} in s{}", shard.id), scope, share, used_bytes));
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -176,6 +197,10 @@ async fn present_limits(client: &Client, target: &RestoreTarget) -> Vec<(u32, u6
     join_all(target.memory_limits.iter().copied().map(limit_of)).await
 }
 
+fn prefix_of(namespace: &NamespaceView) -> &[u8] {
+    namespace.prefix.strip_suffix('*').unwrap_or_default().as_bytes()
+}
+
 fn has_prefix(key: &Key, prefix: &[u8]) -> bool {
     key.db() == Database::ZERO && key.as_bytes().starts_with(prefix)
 }
@@ -221,6 +246,26 @@ mod tests {
             sender.send(http::Response::new(stats.to_string()).into()).unwrap();
             response
         }
+    }
+
+    // See Known faults: only an administrator learns what each shard holds of a namespace.
+    #[test]
+    #[should_panic(expected = "a full share is noticed")]
+    fn known_fault_users_restore_overlooks_a_full_share_of_a_quota() {
+        let shard = |id, slots| Shard { id, slots: vec![slots], replicas: vec![1], leader: None, age_ms: None };
+        let namespace = NamespaceView {
+            prefix: "cart/*".to_owned(),
+            quota_bytes: Some(1_000),
+            policy: Some("volatile-lru".to_owned()),
+            default_ttl_ms: None,
+            max_value_bytes: None,
+        };
+        let mut budgets = Budgets::default();
+        // The 490 bytes are all in the shard of the restored key.
+        budgets.add_namespace("carts", &namespace, &[shard(1, (0, 8_191)), shard(2, (8_192, 16_383))], (490, None));
+        let key = Key::new(Database::ZERO, "cart/1".into()).unwrap();
+        budgets.of(&key).for_each(|budget| budget.grown_bytes += 100);
+        assert!(!budgets.excesses().is_empty(), "a full share is noticed");
     }
 
     #[test]

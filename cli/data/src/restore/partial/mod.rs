@@ -14,6 +14,7 @@ use steadfast_cli::exit::Exit;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::backup::{CheckRestoreRequest, RestoreNeeds};
+use steadfast_client::api::bulk::ImportPart;
 use steadfast_client::api::command::Word;
 use steadfast_client::api::key::from_key64;
 use steadfast_client::list::Listing;
@@ -28,10 +29,10 @@ pub(super) use self::plan::KeySelection;
 use self::plan::PartialRestorePlan;
 use super::input::RepeatableInput;
 use super::intent::RequestedRestore;
-use super::lines::{import_bodies, may_be_divided};
+use super::lines::{continues_key, import_bodies, may_be_divided};
 use super::loader::{KeyLoader, staging_key_in};
 use crate::archive::name::format_instant;
-use crate::environment::{say, wall_ms};
+use crate::environment::{random_number, say, wall_ms};
 use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
 
 mod budgets;
@@ -90,12 +91,12 @@ impl<'a> PartialRestore<'a> {
                 sizes = cluster.read_numbers(&Vec::from_iter(keys.iter().map(RedisCall::bytes_of_key))).await?;
             }
         } else {
-            let of_nodes = Budgets::read_for_user(client).await;
-            if !of_nodes.is_empty() {
+            budgets = Budgets::read_for_user(client).await?;
+            if !budgets.is_empty() {
                 match memory_usages(client, &keys).await {
                     // A role may lack the command.
-                    Err(error) if error.exit() == Exit::NotAuthorised => {}
-                    usages => (budgets, sizes) = (of_nodes, usages?),
+                    Err(error) if error.exit() == Exit::NotAuthorised => budgets = Budgets::default(),
+                    usages => sizes = usages?,
                 }
             }
         }
@@ -161,7 +162,7 @@ impl<'a> PartialRestore<'a> {
                 }
             }
         }
-        let unchecked = if self.plan.budgets.is_empty() { "for room" } else { "of quotas" };
+        let unchecked = if self.plan.budgets.is_empty() { "for room" } else { "of each shard's part of a quota" };
         Ok(format!(
             "warning: the keys are imported, without a check {unchecked} or a guard against late requests: those take {CONDITION}"
         ))
@@ -195,7 +196,10 @@ impl<'a> PartialRestore<'a> {
     pub(super) async fn run(&self, requested: &RequestedRestore) -> Result<BackupOutput, CliError> {
         let stored = match &self.cluster {
             Some(cluster) => self.send_patches(cluster, requested).await,
-            None => self.send_lines().await,
+            None => {
+                requested.record_in_file(&self.plan.header);
+                self.send_lines().await.inspect(|_| requested.remove_file())
+            }
         };
         let stored = stored.map_err(|error| self.interrupted(&error))?;
         let deleted = self.keys_to_delete().count() as u64;
@@ -243,12 +247,17 @@ impl<'a> PartialRestore<'a> {
             .buffer_unordered(CONCURRENT_COMMANDS)
             .try_collect::<()>()
             .await?;
+        let [low, high, ..] = random_number().to_le_bytes();
+        let mut part = ImportPart { import_id: u16::from_le_bytes([low, high]), ..ImportPart::default() };
         let mut count = 0;
         for keys in self.keys_to_store() {
             let keys = keys?;
-            for body in import_bodies(&keys, self.plan.made_at) {
+            let mut bodies = import_bodies(&keys, self.plan.made_at).peekable();
+            while let Some(body) = bodies.next() {
+                let is_continued = bodies.peek().is_some_and(|next| continues_key(next));
+                part = ImportPart { continues: part.is_continued, is_continued, ..part };
                 // Line 1 would be taken for a manifest.
-                count += self.client.import(body, 2, self.selection.if_absent).await?.stored;
+                count += self.client.import_part(body, 2, self.selection.if_absent, part).await?.stored;
             }
             // An import skips a key that has expired.
             let now = LogTime(wall_ms());
@@ -260,12 +269,12 @@ impl<'a> PartialRestore<'a> {
     }
 
     fn interrupted(&self, error: &PartialRestoreError) -> CliError {
-        let whole = if self.cluster.is_some() { "each whole" } else { "a large one perhaps in part" };
+        let whole = if self.cluster.is_some() { "each whole" } else { "during an upgrade a large one perhaps in part" };
         let instant = format_instant(self.plan.header.taken_at.0);
         let advice = if self.cluster.is_some() {
             format!("fix the cause, then repeat the command; its instant is {instant}")
         } else {
-            format!("fix the cause, then repeat the command; if it names a directory or S3, give it `--at {instant}`")
+            format!("fix the cause, then repeat the command in this directory; its instant is {instant}")
         };
         CliError::Failed {
             what: format!("the restore was interrupted: {error}"),

@@ -24,9 +24,17 @@ const HINT: &str = "see `steadfast namespace list` and `steadfast namespace set 
 const UNKNOWN_HINT: &str =
     "repeat the request; a change that `steadfast namespace list` shows reaches each shard once it has a leader";
 
-/// Shows the namespaces, as this node knows them.
+/// Shows the namespaces, as this node knows them. A user sees those in which it may store keys, whose limits it meets.
 pub(in crate::http) fn handle_list_namespaces(app: &HttpSharedState) -> HttpHandlerResult {
-    Ok(namespaces_response(&app.node.settings().namespaces()))
+    let rights = app
+        .node
+        .caller_rights_if_restricted()
+        .map_err(|denied| request_error_to_problem(&denied.into(), RequestKind::Read, &app.node.status().cluster()))?;
+    let is_shown = |namespace: &&NamespaceConfig| {
+        let prefix = namespace.prefix.as_bytes();
+        rights.as_ref().is_none_or(|rights| rights.may_write_under(prefix))
+    };
+    Ok(namespaces_response(app.node.settings().namespaces().list().iter().filter(is_shown)))
 }
 
 /// Creates or replaces a namespace.
@@ -84,7 +92,7 @@ fn edit_result_to_response(
     edited: Result<Result<NamespaceTable, NamespaceError>, RequestError>,
 ) -> HttpHandlerResult {
     match edited {
-        Ok(Ok(all)) => Ok(namespaces_response(&all)),
+        Ok(Ok(all)) => Ok(namespaces_response(all.list().iter())),
         Ok(Err(error @ NamespaceError::NotFound(_))) => Err(ErrorCode::NoSuchName.with_hint(error.to_string(), HINT)),
         Ok(Err(error)) => Err(invalid_namespace_error(error.to_string())),
         Err(error) => {
@@ -97,7 +105,7 @@ fn edit_result_to_response(
     }
 }
 
-fn namespaces_response(all: &NamespaceTable) -> Response {
+fn namespaces_response<'a>(shown: impl Iterator<Item = &'a NamespaceConfig>) -> Response {
     let view = |it: &NamespaceConfig| NamespaceView {
         prefix: format!("{}*", it.prefix),
         quota_bytes: it.quota_bytes,
@@ -105,7 +113,7 @@ fn namespaces_response(all: &NamespaceTable) -> Response {
         default_ttl_ms: it.default_ttl.map(|ttl| ttl.0),
         max_value_bytes: it.value_bytes_max,
     };
-    let namespaces = all.list().iter().map(|it| (it.name.clone(), view(it))).collect_map();
+    let namespaces = shown.map(|it| (it.name.clone(), view(it))).collect_map();
     json_response(StatusCode::OK, &NamespacesView { namespaces })
 }
 
