@@ -6,8 +6,6 @@ use std::fmt;
 
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReplicaId, ReplicaRole, ShardId, SlotMapEpoch};
-use steadfast_codec::{CollectMap, Feature, limits};
-use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_codec::{CollectMap, Feature, layout, limits};
 use steadfast_io::transport::exchange::{
     ClientPorts, NodeHazards, NodeHealthReport, NodeLoad, NodeWork, PeerStatusMessage, ReplicaReport,

@@ -149,19 +149,15 @@ pub enum PeerRequestKind {
     /// A [`Self::MemoryBudget`] that also names the size of the sender's replica.
     SizedMemoryBudget = 66,
     /// Asks for the receiver's cluster map.
-    FetchMap = 70,
+    FetchMap = 67,
     /// Asks a follower how far it has applied its log, once it has reached an entry or has tried for a moment.
-    AwaitApplied = 71,
-}
-
-impl PeerRequestKind {
-    pub const ALL: [Self; 49] = [
+    AwaitApplied = 68,
     /// Ends scripts, and tells which they were.
-    LastingKill = 66,
+    LastingKill = 69,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 51] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
