@@ -63,7 +63,7 @@ fn calls_about_the_cluster_have_stable_bytes() {
     assert_bytes(PIN_RELEASE, &ReleaseVersion::V0_3, &(), "25 | 0000 0003 |");
     // The rest of a map's bytes are pinned with those of snapshots.
     let map = ClusterMap::default().to_message();
-    assert_bytes(FETCH_MAP, &(), &RawBody(map.slice(..9)), "46 | | 0b 0000000000000000");
+    assert_bytes(FETCH_MAP, &(), &RawBody(map.slice(..9)), "43 | | 0b 0000000000000000");
     assert_eq!(ClusterMap::from_message(&map), Ok(ClusterMap::default()));
     assert_bytes(MEMORY_BUDGET, &-2, &(), "28 | fffffffffffffffe |");
     assert_bytes(SIZED_MEMORY_BUDGET, &(7, -2), &(), "42 | 0000000000000007 fffffffffffffffe |");
@@ -86,7 +86,7 @@ fn calls_about_the_cluster_have_stable_bytes() {
 fn calls_for_clients_have_stable_bytes() {
     let raw = |text: &'static str| RawBody(text.into());
     assert_bytes(CURSOR_LOOKUP, &7, &ResumeKey(Some("k".into())), "2b | 01 0000000000000007 | 01 0001 6b");
-    assert_bytes(LASTING_KILL, &Repeated(vec![1]), &Repeated(vec![2]), "42 | 0000000000000001 | 0000000000000002");
+    assert_bytes(LASTING_KILL, &Repeated(vec![1]), &Repeated(vec![2]), "45 | 0000000000000001 | 0000000000000002");
     assert_bytes(INSPECT_HTTP, &raw("a"), &raw("b"), "2f | 61 | 62");
     assert_bytes(INSPECT_REDIS_CLIENTS, &raw("a"), &raw("b"), "30 | 61 | 62");
     assert_bytes(PUBLISH, &raw("a"), &Repeated(vec![1, 2]), "26 | 61 | 00000001 00000002");
