@@ -6,13 +6,14 @@ use std::sync::atomic::Ordering;
 use steadfast_cluster::membership::changes::{
     MembershipChangeError, MembershipChangeRequest, RedundantMembershipChange,
 };
-use steadfast_codec::types::MembershipOperationId;
-use steadfast_io::transport::exchange::LeaderEligibility;
+use steadfast_codec::types::{MembershipOperationId, Slot};
+use steadfast_io::transport::exchange::{ClientPorts, LeaderEligibility};
 use steadfast_state::entry::membership::MembershipOperationStep;
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::ClusterMap;
 
 use super::*;
+use crate::node_groups::GroupRole;
 
 /// Longest time that an operation may take in these tests.
 const OPERATION_PATIENCE: Duration = Duration::from_secs(120);
@@ -466,5 +467,21 @@ fn replica_move_to_a_full_disk_is_rolled_back_once() {
         let decided = MetaCommand::Decide { at: map.version(), decision: Box::new(take_back) };
         let after = map.preview(&decided).expect("nobody has voted yet");
         assert_eq!(change_to_cancel(&after), None, "that was said");
+    });
+}
+
+#[test]
+fn replica_that_leaves_redirects_the_clients_that_still_take_it_for_the_master() {
+    with_hosts(4, |hosts, _fabric| async move {
+        for host in &hosts {
+            host.node.status().set_advertised_client_ports(ClientPorts { http: 7301, redis_cluster: Some(7601) });
+        }
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        sleep(PATIENCE).await;
+        let role = |host: &SimHost| host.node.role_for_slot(Slot::for_key_bytes(b"key"));
+        let leaving = hosts.iter().find(|host| role(host) == GroupRole::Replica).expect("the group has replicas");
+        let replace = MembershipChangeRequest::Replace { node: leaving.node.id(), peer: host_address(3) };
+        leaving.begin_change(&replace).await.expect("the new node is free");
+        assert_eq!(role(leaving), GroupRole::RedirectingReplica);
     });
 }

@@ -192,3 +192,18 @@ fn a_master_that_leaves_sends_its_clients_to_a_node_that_stays_while_it_still_ru
     let left = cluster.regroup();
     assert_eq!((left.groups[0].nodes[0], left.redirecting.len()), (leaving.groups[0].nodes[0], 0));
 }
+
+#[test]
+fn a_master_whose_replacement_is_abandoned_does_not_redirect_for_ever() {
+    let mut cluster = PlacementTestCluster::new(3, 1);
+    let node = cluster.settle_and_regroup().groups[0].nodes[0];
+    let addresses = node_addresses(4);
+    cluster.plan_and_begin(MembershipRequest::Replace { node, addresses, zone: String::new() }).unwrap();
+    // The new node never joins.
+    let next = next_node_groups(&cluster.map, &cluster.up.reachable, &cluster.ports_except(&[]), true, || false);
+    let next = next.expect("the master hands over");
+    assert!(cluster.apply_command(&MetaCommand::SetNodeGroups(next.into())));
+    assert!(cluster.apply_decision(MembershipOperationStep::RemoveNode { node: NodeId(4) }));
+    assert_eq!(cluster.map.nodes()[&node].phase, NodePhase::Active);
+    assert!(cluster.regroup().redirecting.is_empty(), "a client's old map must stay right");
+}
