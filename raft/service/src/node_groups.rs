@@ -14,7 +14,7 @@ use steadfast_codec::{Feature, SlotSet};
 use steadfast_raft::node::api::{RequestRefusal, ShardRoute};
 use steadfast_raft::replica::Shard;
 use steadfast_state::entry::node_groups::{NodeGroup, NodeGroups};
-use steadfast_state::machine::meta::ClusterMap;
+use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
 use crate::Node;
 
@@ -70,9 +70,14 @@ impl Node {
                 let role = |it: Shard| if it.is_leader() { GroupRole::Master } else { GroupRole::RedirectingReplica };
                 return replica.map_or(GroupRole::Outsider, role);
             };
+            // A client whose old map names this node must learn of the others before it has gone.
+            let is_leaving = || {
+                let record = table.cluster_map().nodes().get(&self.id());
+                record.is_some_and(|it| matches!(it.phase, NodePhase::Leaving { .. }))
+            };
             match groups.of_slot(slot).and_then(|group| group.nodes.iter().position(|node| *node == self.id())) {
                 Some(0) => GroupRole::Master,
-                Some(_) if groups.redirecting.contains(&self.id()) => GroupRole::RedirectingReplica,
+                Some(_) if groups.redirecting.contains(&self.id()) || is_leaving() => GroupRole::RedirectingReplica,
                 Some(_) => GroupRole::Replica,
                 None => GroupRole::Outsider,
             }

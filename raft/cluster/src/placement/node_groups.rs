@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   a master stops serving     another node of its group takes its place
-//!   a master begins to leave   likewise, and it redirects its clients while it still runs
+//!   a master begins to leave   likewise, so that it can redirect its clients while it still runs
 //!   a node comes or goes       it joins the smallest group, or leaves its own
 //!   ... and replicas rest      the slots are divided anew, if the number of groups changes or much is gained
 //! ```
@@ -53,11 +53,8 @@ pub(crate) fn next_node_groups(
     next.is_matched &= next.groups == recorded.groups;
     for (group, before) in next.groups.iter_mut().zip(&recorded.groups) {
         let master = before.nodes[0];
-        if !group.nodes.contains(&master) || !serving.contains(&master) {
+        if !group.nodes.contains(&master) || !serving.contains(&master) || planner.must_hand_over(group) {
             planner.choose_master(group);
-        } else if planner.must_hand_over(group) {
-            planner.choose_master(group);
-            next.redirecting.push(master);
         }
     }
     let is_urgent = next.groups.iter().any(|it| it.nodes.is_empty()) || next.groups.is_empty() && planner.count() == 1;

@@ -16,8 +16,8 @@ pub struct NodeGroups {
     pub regroupings: u64,
     /// Whether the groups have been compared with the placement of replicas since a node last came or went.
     pub is_matched: bool,
-    /// The replicas that answer `MOVED`, since nothing else makes a client read the map again. A map from before the last
-    /// regrouping may show them as masters, and count their group's keys twice. Or they were masters, and are leaving.
+    /// The replicas that a map from before the last regrouping may show as masters, and no later one does. They answer
+    /// `MOVED`: nothing else makes a client read the map again, and it would count their group's keys twice.
     pub redirecting: Vec<NodeId>,
     pub groups: Vec<NodeGroup>,
 }
