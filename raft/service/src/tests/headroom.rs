@@ -485,10 +485,8 @@ fn a_swap_in_a_script_needs_room_for_its_copies() {
     });
 }
 
-// See Known faults.
 #[test]
-#[should_panic(expected = "a read does not wait for a pause of writes")]
-fn known_fault_a_slowed_commit_across_shards_keeps_reads_waiting() {
+fn a_slowed_commit_across_shards_keeps_no_read_waiting() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_limited_hosts(&fabric).await;
         let leader = &hosts[bootstrap_one_shard(&hosts).await.0];
@@ -507,5 +505,40 @@ fn known_fault_a_slowed_commit_across_shards_keeps_reads_waiting() {
         let (_, took) = tokio::join!(commit, read);
         RESIDENT_BYTES.set(0);
         assert!(took < Duration::from_millis(100), "a read does not wait for a pause of writes");
+    });
+}
+
+#[test]
+fn slowed_commits_across_shards_keep_their_pace_and_let_other_writes_through() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let leader = &hosts[bootstrap_one_shard(&hosts).await.0];
+        sleep(Duration::from_secs(3)).await;
+        let _view = replica(leader).read_applied_state().state.clone();
+        // Each commit is owed a little over 125 ms.
+        RESIDENT_BYTES.set(NEARLY_FULL_BYTES + (48 << 10));
+        let began = Instant::now();
+        let commits = async {
+            for number in 0..20 {
+                let put = put_command("key", number);
+                leader
+                    .node
+                    .inner
+                    .router
+                    .write_across_shards(&put, Instant::now() + PATIENCE)
+                    .await
+                    .expect("it is slowed");
+            }
+            began.elapsed()
+        };
+        let write = async {
+            sleep(Duration::from_millis(300)).await;
+            leader.put(0).await.expect("it is slowed, not refused");
+            began.elapsed()
+        };
+        let (commits_took, write_took) = tokio::join!(commits, write);
+        RESIDENT_BYTES.set(0);
+        assert!(Duration::from_secs(2) < commits_took, "{commits_took:?}");
+        assert!(write_took < Duration::from_secs(1), "{write_took:?}");
     });
 }
