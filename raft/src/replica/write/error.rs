@@ -18,7 +18,8 @@ pub(crate) enum ProposalError {
     TooManyBytes,
     /// The command is a share of a direct commit or has several clients, and was not proposed: one of its slots is locked.
     Locked,
-    /// The command is a share of a direct commit, and was not proposed: the shard is held, or needs to be without parts.
+    /// The command is a share of a direct commit, and was not proposed: the shard is held or slowed, or needs to be
+    /// without parts.
     Paused,
     /// The deadline passed while the command was queued.
     ExpiredInQueue,

@@ -15,11 +15,12 @@
 //!
 //! A command whose slot is locked by a commit across shards is *parked*. It goes into the entry that unlocks the slot,
 //! ahead of the next [hold](super::hold), so neither kind of write starves the other. A share of a direct commit is
-//! refused instead, because it may have locks in other shards. It is also refused during a hold, and while a hold or a
-//! parked command needs the shard to be without parts. A command of several clients is refused too, rather than parked:
-//! those whose slots are free must not wait.
+//! refused instead, because it may have locks in other shards. It is also refused during a hold or a long pause, and
+//! while a hold or a parked command needs the shard to be without parts. A command of several clients is refused too,
+//! rather than parked: those whose slots are free must not wait.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -38,7 +39,7 @@ use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::effects::ResolvedEntry;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::error::ProposalError;
 use super::eviction::EvictionTracker;
@@ -61,6 +62,8 @@ const PARKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How many requests to pause proposals may wait: one for a commit across shards, one for a script's trial run, and a
 /// few whose senders have given up.
 const HOLDS_QUEUED_MAX: usize = 8;
+/// The longest pause of writes that a share of a direct commit waits for, while it may have locks in other shards.
+const SHARE_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Decides who owns a queued command: its client, who may still withdraw it, or the log.
 #[derive(Clone, Debug, Default)]
@@ -179,8 +182,8 @@ pub(crate) struct ProposeLoop {
     pub(super) pacer: ProposalPacer,
     pub(super) eviction: Arc<EvictionTracker>,
     pub(super) network: ReplicaNetwork,
-    /// A command that did not fit into the last entry.
-    left_over: Option<Proposal>,
+    /// The head of the queue: commands that did not fit into the last entry, or that a pause has looked at.
+    left_over: VecDeque<Proposal>,
     parked: Vec<Proposal>,
     /// Commands that were parked behind locked slots, and now go ahead of the queue.
     unparked: VecDeque<Proposal>,
@@ -189,6 +192,8 @@ pub(crate) struct ProposeLoop {
     /// How many deadlines the last entry may have set.
     pub(super) last_deadlines: u32,
     has_direct_commits: bool,
+    /// How long writes must pause after the next entry, or after the one that has just been proposed.
+    owed_pause: Duration,
 }
 
 /// Returns the two ends of a queue into `raft`.
@@ -211,7 +216,7 @@ pub(crate) fn proposal_queue(
         tick: Arc::clone(&tick),
         pacer: pacer.clone(),
     };
-    let (left_over, replica) = (None, Arc::clone(eviction.replica()));
+    let (left_over, replica) = (VecDeque::new(), Arc::clone(eviction.replica()));
     let proposing = ProposeLoop {
         raft,
         replica,
@@ -233,6 +238,7 @@ pub(crate) fn proposal_queue(
         next_hold: None,
         last_deadlines: 0,
         has_direct_commits: false,
+        owed_pause: Duration::ZERO,
     };
     (proposer, proposing)
 }
@@ -296,10 +302,11 @@ impl ProposeLoop {
 
             // A batch takes several entries only if its scripts write more than fits into one.
             loop {
-                batch = match self.next_stamp() {
-                    Some(stamp) => self.propose_batch(stamp, batch).await,
-                    None => self.fail_batch_as_not_leader(batch.into_iter().map(|it| it.waiting)),
-                };
+                batch = self.propose_batch(batch).await;
+                if !self.owed_pause.is_zero() {
+                    // The commands that are left have been checked against the present locks.
+                    Box::pin(self.pause_writes(batch.is_empty())).await;
+                }
                 if batch.is_empty() {
                     break;
                 }
@@ -314,8 +321,13 @@ impl ProposeLoop {
     /// shard's time; `None` means shutdown.
     async fn next_batch(&mut self) -> Option<Vec<Proposal>> {
         loop {
-            // A hold goes ahead of the queue, but behind the commands that the last commit across shards has held up.
+            // A commit that has finished during the last pause has yet to pay for that, even if nothing is queued.
             let is_locked = self.update_parked();
+            if !self.owed_pause.is_zero() {
+                return Some(self.dequeue_batch());
+            }
+
+            // A hold goes ahead of the queue, but behind the commands that the last commit across shards has held up.
             if !is_locked
                 && self.unparked.is_empty()
                 && let Some(hold) = self.next_hold.take().or_else(|| self.holds.try_recv().ok())
@@ -329,10 +341,10 @@ impl ProposeLoop {
             }
 
             // Wait for the entry's first command.
-            if self.left_over.is_none() && self.unparked.is_empty() {
+            if self.left_over.is_empty() && self.unparked.is_empty() {
                 tokio::select! {
                     biased;
-                    first = self.queue.recv() => self.left_over = Some(first?),
+                    first = self.queue.recv() => self.left_over.push_back(first?),
                     () = self.tick.notified() => return Some(self.dequeue_batch()),
                     Some(hold) = self.holds.recv(), if self.next_hold.is_none() => {
                         self.next_hold = Some(hold);
@@ -351,7 +363,7 @@ impl ProposeLoop {
 
             // Wait a moment for further commands, but not with a step of a commit across shards: locked keys wait for
             // it.
-            if !matches!(self.left_over, Some(Proposal { command: LogCommand::TwoPhase(_), .. })) {
+            if !matches!(self.left_over.front(), Some(Proposal { command: LogCommand::TwoPhase(_), .. })) {
                 self.pacer.linger_for_expected_writes().await;
             }
             let batch = self.dequeue_batch();
@@ -402,7 +414,7 @@ impl ProposeLoop {
             let next = tokio::select! {
                 biased;
                 () = &mut held => return,
-                next = async { if self.left_over.is_some() { self.left_over.take() } else { self.queue.recv().await } } => next,
+                next = async { if self.left_over.is_empty() { self.queue.recv().await } else { self.left_over.pop_front() } } => next,
             };
             let Some(next) = next else { break };
             self.pacer.record_dequeued(next.command.client_count());
@@ -448,7 +460,7 @@ impl ProposeLoop {
             // Take the oldest command, unless the entry is full. A command that is large alone gets an entry of its
             // own.
             let was_parked = !self.unparked.is_empty();
-            let next = self.unparked.pop_front().or_else(|| self.left_over.take());
+            let next = self.unparked.pop_front().or_else(|| self.left_over.pop_front());
             let Some(next) = next.or_else(|| self.queue.try_recv().ok()) else { break };
             let its_steps = ShardStateMachine::estimate_steps_by_arguments(&next.command);
             let fits = bytes + next.waiting.bytes <= limits::ENTRY_BYTES_MAX
@@ -458,7 +470,7 @@ impl ProposeLoop {
                 if was_parked {
                     self.unparked.push_front(next);
                 } else {
-                    self.left_over = Some(next);
+                    self.left_over.push_front(next);
                 }
                 break;
             }
@@ -504,7 +516,10 @@ impl ProposeLoop {
     }
 
     /// Proposes commands, and waits until further ones may follow. Returns those that did not fit beside scripts' writes.
-    async fn propose_batch(&mut self, stamp: LogTime, mut batch: Vec<Proposal>) -> Vec<Proposal> {
+    async fn propose_batch(&mut self, mut batch: Vec<Proposal>) -> Vec<Proposal> {
+        let Some(stamp) = self.next_stamp() else {
+            return self.fail_batch_as_not_leader(batch.into_iter().map(|it| it.waiting));
+        };
         // Bind the entry to this term: its time and its tags hold for no later one, even if this replica leads again.
         let Ok(leader) = self.raft.as_leader().map(|leader| leader.to_committed_leader_id()) else {
             return self.fail_batch_as_not_leader(batch.into_iter().map(|it| it.waiting));
@@ -519,7 +534,7 @@ impl ProposeLoop {
         let entry = TimestampedLogCommands { stamp, expired_max, eviction: None, commands };
         if !entry.commands.iter().any(LogCommand::has_scripts) {
             if let Some(pause) = self.propose_entry(entry, waiting, Default::default(), leader).await {
-                Box::pin(self.pause_writes(pause, true)).await;
+                self.owed_pause += pause;
             }
             return Vec::new();
         }
@@ -536,25 +551,70 @@ impl ProposeLoop {
         let overflow = overflow.into_iter().zip(waiting.split_off(entry.commands.len()));
         let overflow: Vec<_> = overflow.map(|(command, waiting)| Proposal { command, waiting }).collect();
         if let Some(pause) = self.propose_entry(entry, waiting, (script_replies, growth), leader).await {
-            // The commands that are left have been checked against the present locks.
-            Box::pin(self.pause_writes(pause, overflow.is_empty())).await;
+            self.owed_pause += pause;
         }
         overflow
     }
 
-    /// Takes no command from the queue for a while. Holds go on, since their holders wait only briefly: a stream that
-    /// could set no mark would lose its last one, and then cost far more memory by copying all keys.
-    async fn pause_writes(&mut self, pause: Duration, may_hold: bool) {
-        let end = Instant::now() + pause;
-        while may_hold && Instant::now() < end && self.unparked.is_empty() && !self.is_locked() {
-            let hold = match self.next_hold.take() {
-                Some(hold) => Some(hold),
-                None => timeout_at(end, self.holds.recv()).await.unwrap_or_default(),
+    /// Takes the pause that is owed, in which no new write is proposed. If it `may_interrupt`, two things go on:
+    ///
+    /// - Holds, since their holders wait only briefly: a stream that could set no mark would lose its last one, and
+    ///   then cost far more memory by copying all keys.
+    /// - Steps that unlock slots, since reads wait for them. Their own pause is owed by the next entry. Their senders
+    ///   are answered, and further holds granted, only when this pause ends, so commits follow each other no faster.
+    async fn pause_writes(&mut self, may_interrupt: bool) {
+        let end = Instant::now() + mem::take(&mut self.owed_pause);
+        let mut withheld: Vec<(ProposalReplySender, _)> = Vec::new();
+        while may_interrupt && Instant::now() < end {
+            let is_locked = self.is_locked();
+            let may_hold = !is_locked && withheld.is_empty() && self.unparked.is_empty();
+            if let Some(hold) = self.next_hold.take_if(|_| may_hold) {
+                self.serve_hold(hold).await;
+                continue;
+            }
+
+            let unlocks = |it: &Proposal| is_locked && it.command.finished_part().is_some();
+            let cannot_wait = |it: &Proposal| {
+                unlocks(it) || it.command.direct_role().is_some() && Instant::now() + SHARE_PAUSE_MAX < end
             };
-            let Some(hold) = hold else { break };
-            self.serve_hold(hold).await;
+            let Some(next) = self.left_over.pop_back_if(|it| cannot_wait(it)) else {
+                let may_receive =
+                    (is_locked || self.has_direct_commits) && self.left_over.len() < limits::PROPOSALS_INFLIGHT_MAX;
+                tokio::select! {
+                    biased;
+                    () = sleep_until(end) => break,
+                    Some(hold) = self.holds.recv(), if may_hold => self.next_hold = Some(hold),
+                    Some(next) = self.queue.recv(), if may_receive => self.left_over.push_back(next),
+                }
+                continue;
+            };
+            self.pacer.record_dequeued(next.command.client_count());
+            if unlocks(&next) {
+                withheld.extend(self.propose_finish_in_pause(next).await);
+            } else {
+                self.refuse(next.waiting, ProposalError::Paused);
+            }
         }
         sleep_until(end).await;
+        withheld.into_iter().for_each(|(client, reply)| drop(client.send(reply)));
+    }
+
+    /// Proposes a step that unlocks slots as an entry of its own. Returns its sender, and the reply that is due to it.
+    async fn propose_finish_in_pause(
+        &mut self,
+        mut finish: Proposal,
+    ) -> Option<(ProposalReplySender, Result<AppliedProposal, ProposalError>)> {
+        if !finish.waiting.claim.try_claim() {
+            self.inflight.release(finish.waiting.bytes);
+            return None;
+        }
+        let (sender, reply) = oneshot::channel();
+        let client = mem::replace(&mut finish.waiting.reply, sender);
+        // The steps of one pause owe one pause between them, as if they had shared an entry.
+        let owed_before = mem::take(&mut self.owed_pause);
+        self.propose_batch(vec![finish]).await;
+        self.owed_pause = self.owed_pause.max(owed_before);
+        Some((client, reply.await.ok()?))
     }
 
     /// Refuses the writes whose senders may have been told that they were not applied, and so may have sent them again.
@@ -566,7 +626,7 @@ impl ProposeLoop {
 
     /// Returns how long the command that did not fit into the last entry has waited.
     pub(super) fn wait_of_next_command(&self) -> Duration {
-        self.left_over.as_ref().map_or(Duration::ZERO, |next| next.waiting.since.elapsed())
+        self.left_over.front().map_or(Duration::ZERO, |next| next.waiting.since.elapsed())
     }
 
     /// Returns the time for the next entry, if this replica leads and knows the time, and tells replication who votes on it.
@@ -603,7 +663,7 @@ fn is_direct_part(command: &LogCommand) -> bool {
 impl Drop for ProposeLoop {
     fn drop(&mut self) {
         self.queue.close();
-        let left = self.left_over.take().into_iter().chain(std::iter::from_fn(|| self.queue.try_recv().ok()));
+        let left = self.left_over.drain(..).chain(std::iter::from_fn(|| self.queue.try_recv().ok()));
         self.pacer.record_dequeued(left.map(|it| it.command.client_count()).sum());
     }
 }
