@@ -119,6 +119,24 @@ fn slow_scripts_write_once_and_read_only_ones_log_no_second_run() {
     });
 }
 
+#[test]
+fn late_shard_logs_no_part_of_a_commit_whose_other_holds_have_lapsed() {
+    with_hosts(3, |hosts, _| async move {
+        let keys = bootstrap(&hosts).await;
+        sleep(20 * SECOND).await;
+        let (host, keys) = (&hosts[leader_of(&hosts, ShardId::META)], &keys[..2]);
+        count(host, keys).await.expect("all are up");
+        sleep(SECOND).await;
+        let shard = shard_of(&hosts, keys[0]);
+        let late = hosts[leader_of(&hosts, shard)].node.inner.replicas.get(shard).expect("it leads");
+        let (_hold, before) = late.hold(SECOND / 3, Instant::now() + SECOND).await.expect("it is idle");
+        assert_eq!(count(host, keys).await, Ok(vec![RedisReply::Integer(2); 2]));
+        wait_until(|| !is_anything_prepared(&hosts)).await;
+        let [before, after] = [before.position, late.read_applied_state().position].map(|it| it.unwrap().index);
+        assert!(after < before + 4, "a part takes two entries, and {} were logged", after - before);
+    });
+}
+
 // See docs/reference/known-faults.md. The first seed that shows the fault ends the test.
 #[test]
 #[should_panic(expected = "a write across shards has waited over 3 s")]
