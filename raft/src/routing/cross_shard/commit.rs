@@ -197,6 +197,12 @@ impl Coordinator<'_> {
         let mut parts = shards.into_parts(id);
         parts.retain(|(_, part)| !part.writes.is_empty() || !Mutant::ReadsNotPrepared.is_enabled());
         let participants: Vec<_> = parts.iter().map(|(shard, _)| *shard).collect();
+        if participants.iter().any(|shard| executor.has_lapsed(*shard)) && !Mutant::CommitWithoutVotes.is_enabled() {
+            // That shard would refuse. The others would log their parts and then drop them, and the next attempt would
+            // wait for both steps of the slowest.
+            executor.release().await;
+            return Err(CommitFailure::Aborted);
+        }
         let may_reply_first = executor.options.release.has(Feature::RepliesAtDecision)
             && parts.iter().all(|(_, part)| part.growth_bytes.unsigned_abs() <= UNAWAITED_GROWTH_BYTES_MAX);
         let growths = growth_of_nodes(self.router.ctx.routing_table().cluster_map().shards(), &parts);

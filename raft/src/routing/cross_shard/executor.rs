@@ -49,6 +49,8 @@ pub(super) struct BatchExecutor<'a> {
     /// Set if the batch is the trial of a slow script.
     pub(super) trial: Option<TrialControl>,
     pub(super) held: BTreeMap<ShardId, HoldGrant>,
+    /// When each grant arrived. Its hold had begun by then.
+    granted_at: BTreeMap<ShardId, Instant>,
 }
 
 /// A batch of requests that has run on copies of its shards, and is not committed yet.
@@ -74,6 +76,7 @@ impl ExecutedRequest {
 /// A shard that a batch of requests across shards has paused, and the copy of it on which the batch runs.
 struct HeldShard {
     grant: HoldGrant,
+    granted_at: Instant,
     workspace: WorkspaceHandle,
 }
 
@@ -130,6 +133,7 @@ impl<'a> BatchExecutor<'a> {
             deadline,
             trial: None,
             held: BTreeMap::new(),
+            granted_at: BTreeMap::new(),
         }
     }
 
@@ -217,6 +221,7 @@ impl<'a> BatchExecutor<'a> {
             coordinator.unavailable_shards().insert(shard);
             return None;
         };
+        let granted_at = Instant::now();
         let time = if Mutant::DeadlineNotShifted.is_enabled() { LogTime(0) } else { grant.time };
         let earlier_by = |ms| LogTime(time.0.saturating_sub(ms));
         let time_at_start = earlier_by(elapsed_ms(self.began))..=earlier_by(asked_ms);
@@ -225,13 +230,19 @@ impl<'a> BatchExecutor<'a> {
             None => None,
         };
         let workspace = WorkspaceHandle { revision: grant.revision, time: grant.time, time_at_start, local };
-        Some(HeldShard { grant, workspace })
+        Some(HeldShard { grant, granted_at, workspace })
     }
 
     fn keep_grant(&mut self, shard: ShardId, held: Option<HeldShard>) -> Result<WorkspaceHandle, Interruption> {
-        let HeldShard { grant, workspace } = held.ok_or(Interruption::Unavailable(shard))?;
+        let HeldShard { grant, granted_at, workspace } = held.ok_or(Interruption::Unavailable(shard))?;
         self.held.insert(shard, grant);
+        self.granted_at.insert(shard, granted_at);
         Ok(workspace)
+    }
+
+    /// Whether the time for which a shard was held is over, as when another shard has granted its hold late.
+    pub(super) fn has_lapsed(&self, shard: ShardId) -> bool {
+        self.granted_at.get(&shard).is_some_and(|at| self.options.hold_time < at.elapsed())
     }
 
     async fn execute_in_workspace(&self, shard: ShardId, request: Bytes) -> Option<Bytes> {
