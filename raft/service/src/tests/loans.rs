@@ -164,6 +164,36 @@ fn a_replica_that_catches_up_has_nothing_evicted_for_keys_that_are_gone_already(
     });
 }
 
+/// Its process is briefly large while its replica still has a size that the shard had long ago.
+#[test]
+fn a_node_that_catches_up_does_not_limit_the_cache_to_an_earlier_size() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_lending_hosts(&fabric).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        let (leader, slow) = (&hosts[leader], &hosts[follower].node.inner.replicas);
+        let set = leader.node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE);
+        assert_eq!(set.await, Ok(true));
+        sleep(Duration::from_secs(10)).await;
+
+        // While the follower waits for its turn to make room, it pauses for 50 ms after each write.
+        let turn = slow.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
+        SHORT_HOST.set(Some(follower));
+        sleep(Duration::from_millis(200)).await;
+        for number in 0..100 {
+            put(leader, &format!("key {number}"), vec![7; 52_000].into(), None).await.expect("the others have room");
+        }
+        sleep(Duration::from_millis(500)).await;
+        assert!(slow.state_bytes() + MIB / 2 < leader.node.inner.replicas.state_bytes(), "the follower lags");
+        drop(turn);
+        sleep(Duration::from_millis(10)).await;
+        SHORT_HOST.set(None);
+
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(leader.node.status().removed_key_counts().evicted, 0);
+        assert_eq!(slow.capacity.bytes_max(), Some(OWN_BYTES + LENDABLE_BYTES));
+    });
+}
+
 #[test]
 fn a_standby_may_hold_what_its_source_has_borrowed_while_its_process_has_room() {
     with_hosts(0, |_, fabric| async move {
