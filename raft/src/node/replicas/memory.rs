@@ -78,6 +78,8 @@ impl LocalReplicas {
                 for (shard, budget) in &budgets {
                     // A replica that lags would ask for the same bytes again and again.
                     let is_current = shard.is_leader() && !self.capacity.is_over_limit_and_replicas_lag();
+                    // Each budget without growth rounds the shard down by a part of a key, so those are sent rarely.
+                    let budget = budget.filter(|_| !self.capacity.is_growth_suspended());
                     if let Some(budget) = budget.filter(|it| it.is_warm || is_current || 0 <= it.growth) {
                         self.send_memory_budget(shard, budget.growth);
                         if budget.growth < 0 {
@@ -114,7 +116,8 @@ impl LocalReplicas {
             // Beside a clone, each eviction takes more memory than it frees.
             let cannot_shrink = shard.has_clones() && self.capacity.headroom().is_nearly_used_up();
             let growth_min = if cannot_shrink { 0 } else { i64::MIN };
-            let budget = budget.map(|it| ReplicaGrowthBudget { growth: it.growth.max(growth_min), ..it });
+            let growth_max = if self.capacity.is_growth_suspended() { 0 } else { i64::MAX };
+            let budget = budget.map(|it| ReplicaGrowthBudget { growth: it.growth.clamp(growth_min, growth_max), ..it });
             shard.set_has_recently_used_keys(budget.is_some_and(|it| it.is_warm));
             (shard, budget)
         };

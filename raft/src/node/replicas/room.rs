@@ -8,6 +8,10 @@
 //! The size of the process is judged only between snapshots. What a snapshot keeps alive goes with it, and evicting
 //! beside one frees nothing. Writes slow down instead. Shard 0 is left out: it is small, and has a clone for as long as a
 //! stream runs.
+//!
+//! Nor is the loan judged while all replicas have a backlog, as on a new node. They have sizes that their shards had
+//! long ago, and would apply evictions only after the rest of their logs. The shards stop growing instead, which bounds
+//! the process just as well.
 
 use std::time::Duration;
 
@@ -50,7 +54,12 @@ impl LocalReplicas {
                 if self.must_keep_loan(headroom) {
                     self.capacity.raise_limit_by(limit_bytes);
                 }
-                if excess_bytes < -2 * step_bytes.cast_signed() {
+                let has_room = excess_bytes < -2 * step_bytes.cast_signed();
+                if self.capacity.is_growth_suspended() && (has_room || !self.is_catching_up()) {
+                    self.capacity.set_growth_suspended(false);
+                    tolerated = (Instant::now(), 0);
+                }
+                if has_room {
                     let part = u128::from(limit_bytes) * interval.as_millis() / REGROWTH_TIME.as_millis();
                     self.capacity.raise_limit_by(u64::try_from(part).unwrap_or(limit_bytes));
                 } else if 0 < excess_bytes && (tolerated.0 <= Instant::now() || tolerated.1 < excess_bytes) {
@@ -72,6 +81,8 @@ impl LocalReplicas {
         self.capacity.set_making_room(is_limited);
         let turn = self.snapshot_queue.acquire_for_log_pressure().await;
         let began = Instant::now();
+        // Judged first, because the pauses of this pass cause a backlog too.
+        let is_catching_up = self.is_catching_up();
         let excess_bytes = || u64::try_from(headroom.excess_bytes(wanted_bytes)).ok().filter(|bytes| 0 < *bytes);
         self.release_empty_pages().await;
         if excess_bytes().is_some() {
@@ -84,20 +95,35 @@ impl LocalReplicas {
             && timeout(CLONE_WAIT_MAX, headroom::wait_while(has_clones)).await.is_ok()
             && let Some(bytes) = excess_bytes()
         {
-            self.capacity.take_back(bytes + step_bytes);
-            if headroom.is_used_up() && !self.capacity.is_over_limit() {
-                self.capacity.lower_limit_by_a_step();
-            }
-            if self.capacity.is_over_limit() {
-                tracing::debug!(bytes, bytes_max = self.capacity.bytes_max(), "the cache gives memory back");
+            if is_catching_up && !headroom.is_nearly_used_up() {
+                self.capacity.set_growth_suspended(true);
                 self.request_evictions();
-                drop(timeout(EVICTION_WAIT_MAX, headroom::wait_while(|| self.capacity.is_over_limit())).await);
-                self.defragment(step_bytes / 2).await;
+            } else {
+                self.take_back_loan(headroom, bytes, step_bytes).await;
             }
         }
         self.capacity.set_making_room(false);
         drop(turn);
         began.elapsed()
+    }
+
+    /// Has the cache evict the `bytes` by which the process is above its aim, and a step more.
+    async fn take_back_loan(&self, headroom: MemoryHeadroom, bytes: u64, step_bytes: u64) {
+        self.capacity.take_back(bytes + step_bytes);
+        if headroom.is_used_up() && !self.capacity.is_over_limit() {
+            self.capacity.lower_limit_by_a_step();
+        }
+        if self.capacity.is_over_limit() {
+            tracing::debug!(bytes, bytes_max = self.capacity.bytes_max(), "the cache gives memory back");
+            self.request_evictions();
+            drop(timeout(EVICTION_WAIT_MAX, headroom::wait_while(|| self.capacity.is_over_limit())).await);
+            self.defragment(step_bytes / 2).await;
+        }
+    }
+
+    fn is_catching_up(&self) -> bool {
+        let shards = self.serving_data_shards();
+        !shards.is_empty() && shards.iter().all(Shard::is_follower_with_backlog)
     }
 
     /// A lower limit would free nothing in a standby, and only end its stream.

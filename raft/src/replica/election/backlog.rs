@@ -43,6 +43,10 @@ impl Shard {
         self.inner.network.gate.note_progress(self.applied_index(), committed_index);
     }
 
+    pub(crate) fn is_follower_with_backlog(&self) -> bool {
+        self.inner.network.gate.has_backlog() && !self.is_leader()
+    }
+
     /// Returns the commit index, if this replica leads and answers nothing only because it still applies the entries
     /// of its predecessors.
     pub(crate) fn inherited_backlog_end(&self) -> Option<u64> {

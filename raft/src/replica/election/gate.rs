@@ -122,10 +122,14 @@ impl ElectionGate {
         self.0.has_backlog.store(applied_index < due_index, Ordering::Relaxed);
     }
 
+    pub(in crate::replica) fn has_backlog(&self) -> bool {
+        self.0.has_backlog.load(Ordering::Relaxed)
+    }
+
     /// Returns how long this replica holds back its pre-votes, if a fitter one should win. It still campaigns, since it
     /// may be the only one whose log is long enough.
     pub(in crate::replica) fn head_start_of_others(&self) -> Option<Duration> {
-        let declines = self.condition().declines_leading || self.0.has_backlog.load(Ordering::Relaxed);
+        let declines = self.condition().declines_leading || self.has_backlog();
         declines.then(|| 3 * self.0.lease)
     }
 

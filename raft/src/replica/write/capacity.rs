@@ -45,6 +45,8 @@ struct NodeMemoryCapacityInner {
     budgeted_bytes: AtomicU64,
     /// Whether the node is making room in its process, for which writes must leave it time.
     is_making_room: AtomicBool,
+    /// Whether the shards must keep their sizes until the replicas here have caught up, and the node can judge its loan.
+    is_growth_suspended: AtomicBool,
     /// The cluster's eviction policy, as its number.
     policy: AtomicU8,
     cluster_release: Mutex<ReleaseVersion>,
@@ -107,6 +109,14 @@ impl NodeMemoryCapacity {
 
     pub(crate) fn is_making_room(&self) -> bool {
         self.0.is_making_room.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_growth_suspended(&self, is_suspended: bool) {
+        self.0.is_growth_suspended.store(is_suspended, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_growth_suspended(&self) -> bool {
+        self.0.is_growth_suspended.load(Ordering::Relaxed)
     }
 
     /// Returns how much of a write's growth must fit. A full node takes `EXPIRE`, by which its operator makes room.
