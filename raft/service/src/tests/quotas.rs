@@ -205,10 +205,8 @@ fn known_fault_ephemeral_keys_exceed_the_quota_of_a_namespace_that_evicts() {
     });
 }
 
-// See Known faults.
 #[test]
-#[should_panic(expected = "a script gets room for a key that it does not declare")]
-fn known_fault_a_script_borrows_nothing_for_undeclared_keys() {
+fn a_script_borrows_for_undeclared_keys() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_quota(&hosts, 3, NoEviction).await;
         let script = ["EVAL", "return redis.call('APPEND', 'job{b}', string.rep('x', 40000))", "0"];
@@ -217,15 +215,29 @@ fn known_fault_a_script_borrows_nothing_for_undeclared_keys() {
     });
 }
 
-// See Known faults.
 #[test]
-#[should_panic(expected = "a script gets room where it adds")]
-fn known_fault_a_script_borrows_equally_for_its_shards() {
+fn a_script_borrows_where_it_adds() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_quota(&hosts, 3, NoEviction).await;
         let code = "redis.call('SET', KEYS[1], 'v') return redis.call('APPEND', KEYS[2], string.rep('x', 45000))";
         let reply = run(&hosts[0].node, &["EVAL", code, "2", "job{a}", "job{b}"]).await;
         assert_eq!(reply, Ok(RedisReply::Integer(45_000)), "a script gets room where it adds");
+    });
+}
+
+#[test]
+fn a_script_of_many_small_writes_gets_the_whole_quota_and_no_more() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let code = "for n = 1, tonumber(ARGV[1]) do
+            local key = (n % 5 == 0 and 'job{a}' or 'job{b}') .. n
+            redis.call('SET', key, string.rep('x', ARGV[2] - #key))
+        end";
+        let bytes = (KEY_BYTES - OVERHEAD_BYTES).to_string();
+        for (count, stored) in [(KEYS_MAX + 1, 0), (KEYS_MAX, KEYS_MAX)] {
+            let reply = run(&hosts[0].node, &["EVAL", code, "0", &count.to_string(), &bytes]).await.unwrap();
+            assert_eq!(count_keys_later(&hosts[0]).await, stored, "{reply:?}");
+        }
     });
 }
 
