@@ -173,6 +173,8 @@ features! {
         KeyLookups,
         /// A cache that evicts borrows memory beyond its `memory_max`.
         MemoryLoans,
+        /// A refusal by a quota names the share that its shard needs, and a loan grants exactly that.
+        QuotaNeeds,
         /// A follower's memory budget names the size of its replica.
         SizedMemoryBudgets,
         /// A key is charged what it takes, and ages only as other keys' counts rise.

@@ -23,7 +23,7 @@ use super::cross_shard::settling::DirectStepRequest;
 use super::forward::layouts::decode_scan_request;
 use super::forward::{self, RequestHeader, request_tag};
 use super::leader::LeaderQuery;
-use super::quotas::requests::{QuotaLoanRequest, QuotaUsageRequest};
+use super::quotas::requests::{QuotaLoanRequest, QuotaNeedsRequest, QuotaUsageRequest};
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::{ServeAttemptError, ShardRequest};
 use super::resend::{OutcomeQuery, TaggedWrite};
@@ -53,6 +53,7 @@ pub(super) enum ForwardedRequest {
     DirectStep(DirectStepRequest),
     QuotaUsage(QuotaUsageRequest),
     QuotaLoan(QuotaLoanRequest),
+    QuotaNeeds(QuotaNeedsRequest),
 }
 
 impl ForwardedRequest {
@@ -88,6 +89,7 @@ impl ForwardedRequest {
             request_tag::DIRECT_STEP => Self::DirectStep(input.read()?),
             request_tag::QUOTA_USAGE => Self::QuotaUsage(input.read()?),
             request_tag::QUOTA_LOAN => Self::QuotaLoan(input.read()?),
+            request_tag::QUOTA_NEEDS => Self::QuotaNeeds(input.read()?),
             request_tag::CUT => Self::Cut(input.read()?),
             request_tag::REQUEST_MAP_VERSION => Self::MapVersion,
             tag @ (request_tag::REQUEST_SCAN | request_tag::REQUEST_STALE_SCAN) => {
@@ -113,7 +115,7 @@ impl ForwardedRequest {
             | Self::Participant(ParticipantRequest { shard, .. })
             | Self::DirectStep(DirectStepRequest { shard, .. })
             | Self::Scan(ShardKeyScanRequest { shard, .. }) => Some(*shard),
-            Self::MapVersion | Self::Cut(_) | Self::QuotaLoan(_) => Some(ShardId::META),
+            Self::MapVersion | Self::Cut(_) | Self::QuotaLoan(_) | Self::QuotaNeeds(_) => Some(ShardId::META),
         }
     }
 }
@@ -156,6 +158,7 @@ impl RequestRouter {
                 | ForwardedRequest::Cut(_)
                 | ForwardedRequest::QuotaUsage(_)
                 | ForwardedRequest::QuotaLoan(_)
+                | ForwardedRequest::QuotaNeeds(_)
                 | ForwardedRequest::Outcome(_)
                 | ForwardedRequest::Leader(_)
                 | ForwardedRequest::Participant(_) => 0,
@@ -185,6 +188,7 @@ impl RequestRouter {
             ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, terms).await,
             ForwardedRequest::QuotaUsage(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
             ForwardedRequest::QuotaLoan(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
+            ForwardedRequest::QuotaNeeds(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
             ForwardedRequest::Cut(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
         }
     }

@@ -10,7 +10,7 @@ use steadfast_sys::runtime::box_in_place;
 use tokio::time::Instant;
 
 use super::RequestRouter;
-use super::quotas::requests::QuotaLoanRequest;
+use super::quotas::requests::{QuotaLoanRequest, QuotaNeedsRequest};
 use super::read::{ClusterMapVersionRequest, ReadRequest, ShardKeyScanRequest};
 use super::request::ShardCodec;
 use super::resend::OutcomeQuery;
@@ -48,6 +48,7 @@ routable! {
     ClusterMapVersionRequest,
     OutcomeQuery,
     QuotaLoanRequest,
+    QuotaNeedsRequest,
     ReadRequest<Key>,
     ReadRequest<SessionQuery>,
     ReadRequest<Vec<RedisCall>>,

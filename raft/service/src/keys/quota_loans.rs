@@ -1,5 +1,9 @@
 //! A write that its shard's share of a quota refuses borrows from the other shards, and is sent again (decision 36).
 //!
+//! A refusal names the share that its shard needs. The write borrows all that its refusals have named so far, and each
+//! loan adds half of what is free, so few attempts find where it adds, or that it does not fit. A shard of release 0.5
+//! names no need, and the write then borrows by an estimate.
+//!
 //! Only a write that has changed nothing can be sent again, so a pipeline is first tried as a transaction.
 
 use std::collections::BTreeMap;
@@ -10,9 +14,9 @@ use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Key, ShardId};
 use steadfast_codec::{Encode, Feature};
 use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
-use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest};
+use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest, QuotaNeedsRequest};
 use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit};
+use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit, QuotaNeed};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::failure::FailureKind;
@@ -25,7 +29,9 @@ use crate::commands::placement::owners;
 
 /// How long a refusal may wait for a loan: enough for a survey in which a shard is silent, behind another.
 const LOAN_TIMEOUT: Duration = Duration::from_secs(3);
-/// A write that is refused again asks for so many times as much, since a short command may add a lot.
+/// A write that has borrowed asks for no more in the last 1/N of its timeout, lest its outcome become unknown.
+const LAST_ATTEMPT_TIMEOUT_DIVISOR: u32 = 4;
+/// An estimate that was too low asks for so many times as much, since a short command may add a lot.
 const LOAN_GROWTH_FACTOR: u64 = 8;
 /// A pipeline that has used 1/N of its timeout is not split: in an outage, each piece would wait as long for its loan.
 const SPLIT_TIMEOUT_DIVISOR: u32 = 8;
@@ -53,7 +59,12 @@ impl<'a> KeysHandle<'a> {
     }
 
     pub(super) fn may_borrow_quota(self, request: &WriteRequest) -> bool {
-        self.inner.ctx.with_cluster_map(|map| may_borrow_for(map, request.written_keys()))
+        self.inner.ctx.with_cluster_map(|map| {
+            // A script may write keys that it does not declare.
+            let may_write_anywhere = || request.calls().any(|call| call.is_write() && call.as_script().is_some());
+            may_borrow_for(map, request.written_keys())
+                || has_lending_namespace(map) && map.release().has(Feature::QuotaNeeds) && may_write_anywhere()
+        })
     }
 
     /// Does what [`Self::send_until_final`] does, and borrows while that helps.
@@ -96,27 +107,43 @@ impl<'a> KeysHandle<'a> {
     }
 
     async fn send_atomically(self, request: &mut WriteRequest, large_reply: LargeReply, deadline: Instant) -> Sent {
+        let borrow_until = deadline - deadline.duration_since(Instant::now()) / LAST_ATTEMPT_TIMEOUT_DIVISOR;
         let (mut loan, mut factor) = (QuotaLoan::Granted, 1_u64);
+        let mut needs = BTreeMap::<(String, ShardId), u64>::new();
         loop {
+            // A need is that of the shard which had the slot when the write ran, and not of that shard's child.
+            let table = self.inner.ctx.routing_table();
             let sent = Box::pin(self.send_until_final(request, large_reply, deadline)).await;
-            if loan == QuotaLoan::Last || !is_refused_for_room(&sent) {
+            let is_late = !needs.is_empty() && borrow_until < Instant::now();
+            if loan == QuotaLoan::Last || is_late || !is_refused_for_room(&sent) {
                 return sent;
             }
             // The write needs time too.
             let loan_deadline = Instant::now() + LOAN_TIMEOUT.min(deadline.duration_since(Instant::now()) / 2);
-            let asked = self.loan_request(request, factor);
-            loan = self.inner.router.send(&asked, ForwardingMode::Proxy, loan_deadline).await.unwrap_or_else(|error| {
+            let answer = if let Some((name, need)) = need_of(&sent) {
+                let Some(shard) = table.shard_for_slot(need.slot) else { return sent };
+                needs.retain(|(_, earlier), _| !table.cluster_map().is_past_shard(*earlier));
+                let bytes = needs.entry((name, shard)).or_default();
+                *bytes = need.share_bytes.max(*bytes);
+                let asked = QuotaNeedsRequest { borrowers: needs.clone().into_iter().collect() };
+                self.inner.router.send(&asked, ForwardingMode::Proxy, loan_deadline).await
+            } else {
+                let Some(asked) = self.estimated_loan(request, factor) else { return sent };
+                factor = factor.saturating_mul(LOAN_GROWTH_FACTOR);
+                self.inner.router.send(&asked, ForwardingMode::Proxy, loan_deadline).await
+            };
+            loan = answer.unwrap_or_else(|error| {
                 tracing::debug!(%error, "no quota could be borrowed, so the refusal stands");
                 QuotaLoan::Refused
             });
             if loan == QuotaLoan::Refused {
                 return sent;
             }
-            factor = factor.saturating_mul(LOAN_GROWTH_FACTOR);
         }
     }
 
-    fn loan_request(self, request: &WriteRequest, factor: u64) -> QuotaLoanRequest {
+    /// `None`: the request declares no key that could borrow.
+    fn estimated_loan(self, request: &WriteRequest, factor: u64) -> Option<QuotaLoanRequest> {
         let table = self.inner.ctx.routing_table();
         let owner_of = owners(Arc::clone(&table));
         let mut wanted = BTreeMap::<_, u64>::new();
@@ -126,11 +153,11 @@ impl<'a> KeysHandle<'a> {
             *sum = sum.saturating_add(factor.saturating_mul(bytes as u64 + KEY_OVERHEAD_BYTES_MAX));
         }
         let (bytes, keys) = (request.encoded_len() as u64, request.written_keys().count() as u64);
-        QuotaLoanRequest {
+        (!wanted.is_empty()).then(|| QuotaLoanRequest {
             borrowers: wanted.into_iter().collect(),
             // An overwrite adds less than its size.
             useful_bytes_min: bytes / keys / LOAN_GROWTH_FACTOR,
-        }
+        })
     }
 }
 
@@ -163,16 +190,31 @@ fn estimate_call_growth(call: &RedisCall) -> Vec<(Key, usize)> {
 }
 
 pub(super) fn may_borrow_for(map: &ClusterMap, mut written_keys: impl Iterator<Item = Key>) -> bool {
+    has_lending_namespace(map) && written_keys.any(|key| lending_namespace(map, &key).is_some())
+}
+
+fn has_lending_namespace(map: &ClusterMap) -> bool {
     // One of the shards is shard 0.
     map.namespaces().list().iter().any(NamespaceConfig::lends)
         && 2 < map.shards().len()
         && map.release().has(Feature::QuotaLoans)
-        && written_keys.any(|key| lending_namespace(map, &key).is_some())
 }
 
 fn lending_namespace<'a>(map: &'a ClusterMap, key: &Key) -> Option<&'a NamespaceConfig> {
     let index = map.namespaces().binary_search_by_key_prefix(key.sort_key()).ok()?;
     Some(&map.namespaces().list()[index]).filter(|it| it.lends())
+}
+
+/// Returns the name of the namespace that has refused a write, and what its shard needs.
+fn need_of(sent: &Sent) -> Option<(String, QuotaNeed)> {
+    match sent {
+        Ok((response, _)) => {
+            let WriteResult::Undone(why) = &response.body else { return None };
+            QuotaNeed::of_failure(why).map(|(name, need)| (name.to_owned(), need))
+        }
+        Err(RequestError::NotApplied(RequestRefusal::OverLimit(it))) => Some((it.namespace.clone(), it.need?)),
+        Err(_) => None,
+    }
 }
 
 fn is_refused_for_room(sent: &Sent) -> bool {

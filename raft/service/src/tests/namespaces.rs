@@ -88,7 +88,7 @@ fn a_quota_on_one_shard_undoes_a_write_on_both() {
                 assert_eq!(get_value(&hosts[2], key).await.is_some(), fits);
             }
         }
-        // The first is refused, borrows all, and is refused again. The second finds that room.
+        // The first is refused, and cannot borrow enough. The second is refused, borrows, and is sent again.
         assert!(node.status().render_metrics().contains("steadfast_cross_shard_request_seconds_count 3\n"));
     });
 }

@@ -77,6 +77,7 @@ pub(super) mod request_tag {
     pub(crate) const DIRECT_STEP: u8 = 22;
     pub(crate) const QUOTA_USAGE: u8 = 23;
     pub(crate) const QUOTA_LOAN: u8 = 24;
+    pub(crate) const QUOTA_NEEDS: u8 = 25;
 }
 
 pub(super) mod response_tag {

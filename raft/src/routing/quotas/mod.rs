@@ -23,11 +23,12 @@ use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::division::{Holding, sum};
-use self::requests::{QuotaLoan, QuotaLoanRequest, QuotaUsageRequest};
+use self::requests::{LoanTerms, QuotaBorrower, QuotaLoan, QuotaUsageRequest};
 use self::survey::{QuotaSurvey, ShardQuotas, ShareChanges};
 use super::RequestRouter;
 use super::write::ShardAdminCommandRequest;
 use crate::node::api::ForwardingMode;
+use crate::replica::Shard;
 
 mod division;
 pub mod requests;
@@ -109,8 +110,17 @@ impl RequestRouter {
         })
     }
 
-    /// `None`: the shards have changed meanwhile, or the time is up.
-    async fn lend_quota(&self, request: &QuotaLoanRequest, deadline: Instant) -> Option<QuotaLoan> {
+    /// `None`: this node does not lead `meta`, the shards have changed meanwhile, or the time is up.
+    async fn lend_quota(
+        &self,
+        meta: &Shard,
+        asked: &[QuotaBorrower],
+        terms: LoanTerms,
+        deadline: Instant,
+    ) -> Option<QuotaLoan> {
+        if !self.replicas.is_confirmed_leader(meta) {
+            return None;
+        }
         let (asked_at, epoch) = (Instant::now(), self.ctx.slot_map_epoch());
         let mut turn = timeout_at(deadline, self.quota_turn.lock()).await.ok()?;
         // The many writes that a full namespace refuses share their surveys.
@@ -118,7 +128,7 @@ impl RequestRouter {
             Some(survey) => survey,
             None => self.survey_all_quotas().await,
         };
-        let borrowers: Vec<_> = request.borrowers.iter().map(|((_, shard), _)| *shard).collect();
+        let borrowers: Vec<_> = asked.iter().map(|((_, shard), _)| *shard).collect();
         if self.ctx.with_cluster_map(|map| borrowers.iter().any(|shard| map.is_past_shard(*shard))) {
             // The write is placed anew, and asks again.
             return Some(QuotaLoan::Granted);
@@ -127,10 +137,8 @@ impl RequestRouter {
         if self.ctx.has_resharded_since(epoch) || !borrowers.iter().all(is_surveyed) {
             return None;
         }
-        let plans = (0..survey.table.list().len()).map(|index| survey.plan_loan(index, request));
-        let (loans, changes): (Vec<_>, ShareChanges) = plans.unzip();
-        let loan = loans.into_iter().fold(QuotaLoan::Refused, Ord::max);
-        tracing::debug!(?request, ?loan, ?changes, is_complete = survey.is_complete(), "a write asks for a loan");
+        let (loan, changes) = survey.plan_loans(asked, terms);
+        tracing::debug!(?asked, ?terms, ?loan, ?changes, is_complete = survey.is_complete(), "a write asks for a loan");
         // Their room can be lent in a moment.
         if survey.has_outdated_shards && loan != QuotaLoan::Granted {
             return None;

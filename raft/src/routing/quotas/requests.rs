@@ -19,11 +19,29 @@ pub(in crate::routing) struct QuotaUsageRequest {
     pub(super) table: Arc<NamespaceTable>,
 }
 
-/// Asks the leader of shard 0 for room for a write that a quota has refused.
+/// The name of a namespace, a shard, and the bytes that are asked for there.
+pub type QuotaBorrower = ((String, ShardId), u64);
+
+/// Asks the leader of shard 0 for the shares that the refusals of a write have named: for all, or for none. Since 0.6.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuotaNeedsRequest {
+    pub borrowers: Vec<QuotaBorrower>,
+}
+
+/// What the bytes of a [`QuotaBorrower`] mean.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LoanTerms {
+    /// The least share with which the write can pass.
+    Needs,
+    /// A guess at what the write adds.
+    Estimates { useful_bytes_min: u64 },
+}
+
+/// Asks the leader of shard 0 for room for a write whose refusal has named no need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaLoanRequest {
     /// The names of the write's namespaces, each with a shard that it adds to, and the bytes that it wants there.
-    pub borrowers: Vec<((String, ShardId), u64)>,
+    pub borrowers: Vec<QuotaBorrower>,
     /// A namespace that has less free is full.
     pub useful_bytes_min: u64,
 }
@@ -38,6 +56,7 @@ pub enum QuotaLoan {
 
 layout!(struct QuotaUsageRequest { shard, table });
 layout!(struct QuotaLoanRequest { borrowers, useful_bytes_min });
+layout!(struct QuotaNeedsRequest { borrowers });
 layout!(enum QuotaLoan, "loan" { 0 => Refused, 1 => Last, 2 => Granted });
 
 impl ShardCall for QuotaUsageRequest {
@@ -80,9 +99,40 @@ impl ShardRequest for QuotaLoanRequest {
     }
 
     async fn serve(&self, router: &RequestRouter, meta: &Shard, deadline: Instant) -> AttemptResult<QuotaLoan> {
-        if !router.replicas.is_confirmed_leader(meta) {
-            return Err(ServeAttemptError::Retry(None));
-        }
-        router.lend_quota(self, deadline).await.ok_or(ServeAttemptError::Retry(None))
+        let terms = LoanTerms::Estimates { useful_bytes_min: self.useful_bytes_min };
+        router.lend_quota(meta, &self.borrowers, terms, deadline).await.ok_or(ServeAttemptError::Retry(None))
+    }
+}
+
+impl ShardCall for QuotaNeedsRequest {
+    const TAG: u8 = request_tag::QUOTA_NEEDS;
+    type Response = QuotaLoan;
+}
+
+impl ShardRequest for QuotaNeedsRequest {
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(ShardId::META)
+    }
+
+    fn is_safe_to_resend(&self) -> bool {
+        true
+    }
+
+    async fn serve(&self, router: &RequestRouter, meta: &Shard, deadline: Instant) -> AttemptResult<QuotaLoan> {
+        router.lend_quota(meta, &self.borrowers, LoanTerms::Needs, deadline).await.ok_or(ServeAttemptError::Retry(None))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use steadfast_codec::Encode;
+
+    use super::*;
+
+    #[test]
+    fn needs_encoding_is_stable() {
+        let request = QuotaNeedsRequest { borrowers: vec![(("n".into(), ShardId(3)), 9)] };
+        let golden = b"\x19\0\x01\0\x01n\0\0\0\x03\0\0\0\0\0\0\0\x09";
+        assert_eq!((QuotaNeedsRequest::TAG, &request).to_bytes(), golden[..]);
     }
 }

@@ -7,7 +7,7 @@ use steadfast_state::entry::namespace::NamespaceTable;
 use tokio::time::Instant;
 
 use super::division::{Holding, exclusive_shares, overlapping_shares, resting_shares, sum};
-use super::requests::{QuotaLoan, QuotaLoanRequest};
+use super::requests::{LoanTerms, QuotaBorrower, QuotaLoan};
 
 /// A pass that raises no share is skipped, unless it lowers some shard's room by one part in this many.
 const NOTABLE_CHANGE_DIVISOR: u64 = 8;
@@ -111,23 +111,56 @@ impl QuotaSurvey {
         is_due.then_some(shares)
     }
 
-    pub(super) fn plan_loan(&self, index: usize, request: &QuotaLoanRequest) -> (QuotaLoan, Option<Vec<u64>>) {
-        let named = request.borrowers.iter().filter(|((name, _), _)| *name == self.table.list()[index].name);
-        let position = |id: ShardId| self.shards.iter().position(|it| it.id == id);
-        let borrowers: Vec<_> = named.filter_map(|((_, id), wanted)| Some((position(*id)?, *wanted))).collect();
-        let Some(quota_bytes) =
-            self.divisible_bytes(index).filter(|_| !borrowers.is_empty() && self.table.list()[index].lends())
-        else {
-            return (QuotaLoan::Refused, None);
+    pub(super) fn plan_loans(&self, asked: &[QuotaBorrower], terms: LoanTerms) -> (QuotaLoan, ShareChanges) {
+        let mut changes: ShareChanges = vec![None; self.table.list().len()];
+        let mut loans = Vec::new();
+        for (index, change) in changes.iter_mut().enumerate().filter(|(it, _)| self.table.list()[*it].lends()) {
+            let named = asked.iter().filter(|((name, _), _)| *name == self.table.list()[index].name);
+            let position = |id: ShardId| self.shards.iter().position(|it| it.id == id);
+            let borrowers: Vec<_> = named.filter_map(|((_, id), bytes)| Some((position(*id)?, *bytes))).collect();
+            if !borrowers.is_empty() {
+                let (loan, shares) = self.plan_loan(index, borrowers, terms);
+                loans.push(loan);
+                *change = shares;
+            }
+        }
+        let loan = match terms {
+            // If no namespace lends, an edit has come between, and the write may pass now.
+            LoanTerms::Needs => loans.into_iter().fold(QuotaLoan::Granted, Ord::min),
+            // It is not known which namespace has refused.
+            LoanTerms::Estimates { .. } => loans.into_iter().fold(QuotaLoan::Refused, Ord::max),
         };
-        let holdings = self.holdings(index);
+        (loan, changes)
+    }
+
+    /// Each of `borrowers` is the position of a shard, with the bytes that are asked for there.
+    fn plan_loan(
+        &self,
+        index: usize,
+        mut borrowers: Vec<(usize, u64)>,
+        terms: LoanTerms,
+    ) -> (QuotaLoan, Option<Vec<u64>>) {
+        let (quota_bytes, holdings) = (self.divisible_bytes(index).unwrap_or(0), self.holdings(index));
         let free_bytes = quota_bytes.saturating_sub(sum(&holdings, |it| it.used_bytes));
-        if free_bytes < request.useful_bytes_min {
+        let (free_bytes_min, is_last) = match terms {
+            LoanTerms::Needs => {
+                for (at, bytes) in &mut borrowers {
+                    *bytes = bytes.saturating_sub(holdings[*at].used_bytes);
+                }
+                // A namespace that is over its quota has nothing to lend, even if the write has freed some room first.
+                (borrowers.iter().map(|(_, wanted)| *wanted).fold(0, u64::saturating_add).max(1), false)
+            }
+            LoanTerms::Estimates { useful_bytes_min } => {
+                (useful_bytes_min, borrowers.iter().all(|(_, wanted)| free_bytes / borrowers.len() as u64 <= *wanted))
+            }
+        };
+        if free_bytes < free_bytes_min {
             return (QuotaLoan::Refused, None);
         }
         // Another write's loan may have come first.
-        let has_room = borrowers.iter().all(|(at, wanted)| *wanted <= holdings[*at].room_bytes());
-        let is_last = borrowers.iter().all(|(_, wanted)| free_bytes / borrowers.len() as u64 <= *wanted);
+        let has_room = borrowers
+            .iter()
+            .all(|(at, wanted)| holdings[*at].used_bytes.saturating_add(*wanted) <= holdings[*at].share_bytes);
         let shares = (!has_room).then(|| exclusive_shares(quota_bytes, &holdings, &borrowers));
         (if is_last { QuotaLoan::Last } else { QuotaLoan::Granted }, shares)
     }

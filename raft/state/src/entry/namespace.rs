@@ -3,7 +3,7 @@
 use std::fmt;
 
 use steadfast_codec::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use steadfast_codec::types::{ReleaseVersion, TtlMs};
+use steadfast_codec::types::{ReleaseVersion, Slot, TtlMs};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 use super::eviction::EvictionPolicy;
@@ -147,6 +147,37 @@ pub struct NamespaceViolation {
     pub limit: NamespaceLimit,
     pub bytes_max: u64,
     pub namespace: String,
+    /// Set if a loan from other shards could help. Since 0.6.
+    pub need: Option<QuotaNeed>,
+}
+
+/// The share of a quota with which a shard would have taken a refused write, after the earlier writes of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QuotaNeed {
+    /// A slot of that shard.
+    pub slot: Slot,
+    pub share_bytes: u64,
+}
+
+/// The words before the namespace's name, the bytes and the slot in the text of a refusal that has a need.
+const NEED_WORDS: [&str; 3] = [
+    "the namespace ",
+    " would exceed its quota, or the part that this shard can get: ",
+    " bytes in the shard of slot ",
+];
+
+impl QuotaNeed {
+    /// Returns the namespace's name and the need, if a call has failed for a violation that has one. A failure has only a
+    /// kind and a text on its way through scripts and between nodes. What a script raises is of another kind.
+    pub fn of_failure(failure: &Failure) -> Option<(&str, Self)> {
+        let [before_name, before_bytes, before_slot] = NEED_WORDS;
+        let text =
+            failure.message().strip_prefix(before_name).filter(|_| failure.kind() == FailureKind::OutOfMemory)?;
+        let (name, rest) = text.split_once(before_bytes)?;
+        let (bytes, rest) = rest.split_once(before_slot)?;
+        let slot = Slot::new(rest.split_once(';')?.0.parse().ok()?)?;
+        Some((name, Self { slot, share_bytes: bytes.parse().ok()? }))
+    }
 }
 
 /// The limits of a namespace. The numbers are sent between nodes.
@@ -164,7 +195,7 @@ const ADVICE: &str = "the command changed nothing, see `steadfast namespace list
 impl NamespaceViolation {
     /// Returns the failure of a logged call. Idempotency records hold its text, so earlier releases keep theirs.
     pub(crate) fn to_failure(&self, release: ReleaseVersion) -> Failure {
-        let Self { limit, bytes_max, namespace } = self;
+        let Self { limit, bytes_max, namespace, .. } = self;
         if ReleaseVersion::V0_5 <= release || *limit != NamespaceLimit::Quota {
             return self.into();
         }
@@ -185,7 +216,11 @@ impl From<&NamespaceViolation> for Failure {
 
 impl fmt::Display for NamespaceViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { limit, bytes_max, namespace } = self;
+        let Self { limit, bytes_max, namespace, need } = self;
+        if let Some(QuotaNeed { slot, share_bytes }) = need {
+            let [before_name, before_bytes, before_slot] = NEED_WORDS;
+            return write!(f, "{before_name}{namespace}{before_bytes}{share_bytes}{before_slot}{}", slot.number());
+        }
         match limit {
             NamespaceLimit::Quota => {
                 write!(f, "the namespace {namespace} would exceed its quota, or the part that this shard can get")
@@ -213,8 +248,29 @@ impl Decode for NamespaceTable {
     }
 }
 
+/// Precedes a need and its violation, in the place of a [`NamespaceLimit`].
+const NEED_TAG: u8 = 2;
+
+impl Encode for NamespaceViolation {
+    fn put(&self, out: &mut impl ByteSink) {
+        if let Some(need) = self.need {
+            (NEED_TAG, need).put(out);
+        }
+        (self.limit, self.bytes_max, &self.namespace).put(out);
+    }
+}
+
+impl Decode for NamespaceViolation {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let has_need = input.remaining_bytes().starts_with(&[NEED_TAG]);
+        let need = if has_need { Some(input.read::<(u8, QuotaNeed)>()?.1) } else { None };
+        let (limit, bytes_max, namespace) = input.read()?;
+        Ok(Self { limit, bytes_max, namespace, need })
+    }
+}
+
 layout!(struct NamespaceConfig { name, prefix, quota_bytes, policy, default_ttl, value_bytes_max });
-layout!(struct NamespaceViolation { limit, bytes_max, namespace });
+layout!(struct QuotaNeed { slot, share_bytes });
 layout!(enum NamespaceLimit as u8, "limit", [Self::Quota, Self::ValueSize]);
 
 #[cfg(test)]
@@ -241,6 +297,20 @@ mod tests {
         assert_eq!(out, golden[..]);
         assert_eq!(NamespaceTable::get(&mut out), Ok(all));
         assert!((0..golden.len()).all(|end| NamespaceTable::get(&mut &golden[..end]).is_err()));
+    }
+
+    #[test]
+    fn a_need_travels_in_a_violation_and_in_its_failure() {
+        let need = QuotaNeed { slot: Slot::new(7).unwrap(), share_bytes: 9 };
+        for (need, start) in [(None, &b""[..]), (Some(need), &b"\x02\0\x07\0\0\0\0\0\0\0\x09"[..])] {
+            let violation =
+                NamespaceViolation { limit: NamespaceLimit::Quota, bytes_max: 8, namespace: "n".into(), need };
+            let golden = [start, &b"\0\0\0\0\0\0\0\0\x08\0\x01n"[..]].concat();
+            assert_eq!(violation.to_bytes(), golden);
+            assert_eq!(NamespaceViolation::get(&mut &golden[..]), Ok(violation.clone()));
+            let failure = Failure::from(&violation).with_suffix(" script: 1f, on @user_script:1.");
+            assert_eq!(QuotaNeed::of_failure(&failure), need.map(|it| ("n", it)));
+        }
     }
 
     #[test]

@@ -6,17 +6,20 @@
 
 use std::collections::BTreeMap;
 
-use steadfast_codec::types::{Key, ReleaseVersion};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{Key, ReleaseVersion, Slot};
 
 use super::charge::Charge;
 use super::undo::Savepoint;
 use super::{AppliedKeyChanges, Keyspace};
-use crate::entry::namespace::{NamespaceLimit, NamespaceViolation};
+use crate::entry::namespace::{NamespaceLimit, NamespaceViolation, QuotaNeed};
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::usage::{KeyTotals, StoredTotals};
 
 #[derive(Default)]
-struct NamespaceDelta {
+struct NamespaceDelta<'a> {
+    /// The name of one of the written keys.
+    key: &'a [u8],
     written: KeyTotals,
     /// What was removed and what was written, without the charge for deadlines: a full namespace takes `EXPIRE`.
     bare: [KeyTotals; 2],
@@ -60,12 +63,13 @@ impl Keyspace {
             limit,
             bytes_max,
             namespace: settings.list()[index].name.clone(),
+            need: None,
         };
         // Releases up to 0.5 never refuse a miss lease.
         let counts = |stored: &StoredKeyValue| {
             stored.is_unexpired_at(self.now) && (ReleaseVersion::V0_6 <= self.release || !stored.is_miss_lease())
         };
-        let mut deltas = BTreeMap::<usize, NamespaceDelta>::new();
+        let mut deltas = BTreeMap::<usize, NamespaceDelta<'_>>::new();
         for (key, before) in &checkpoint.undo.stored {
             let Ok(index) = settings.binary_search_by_key_prefix(key) else { continue };
             let [before, after] = [before.as_ref(), self.stored.get(key)].map(|stored| stored.filter(|it| counts(it)));
@@ -80,6 +84,7 @@ impl Keyspace {
                 return Some(violation(index, NamespaceLimit::ValueSize, bytes_max));
             }
             let delta = deltas.entry(index).or_default();
+            delta.key = after.map_or(delta.key, StoredKeyValue::key);
             let totals = |stored: Option<&StoredKeyValue>, charge: fn(&StoredKeyValue) -> Charge| {
                 stored.map(|it| StoredTotals::for_key_charged(it, charge(it))).unwrap_or_default().under(self.release)
             };
@@ -88,14 +93,18 @@ impl Keyspace {
                 *sum = *sum + totals(stored, Charge::without_deadline);
             }
         }
-        deltas.into_iter().find_map(|(index, NamespaceDelta { written, bare: [before, after] })| {
+        deltas.into_iter().find_map(|(index, NamespaceDelta { key, written, bare: [before, after] })| {
             let (namespace, usage) = (&settings.list()[index], self.namespaces.usage(index));
             let quota = namespace.quota_bytes?;
             let scope = namespace.eviction_policy_at_quota().scope();
             let pinned = |usage: KeyTotals| usage.bytes - usage.in_scope(scope).bytes;
             let grows = before.bytes < after.bytes || pinned(before) < pinned(after);
-            let exceeds = grows && quota < pinned(usage - written) + written.bytes;
-            exceeds.then(|| violation(index, NamespaceLimit::Quota, quota))
+            let share_bytes = pinned(usage - written) + written.bytes;
+            (grows && quota < share_bytes).then(|| {
+                let may_borrow = namespace.lends() && self.release.has(Feature::QuotaNeeds);
+                let need = may_borrow.then(|| QuotaNeed { slot: Slot::for_key_bytes(key), share_bytes });
+                NamespaceViolation { need, ..violation(index, NamespaceLimit::Quota, quota) }
+            })
         })
     }
 }

@@ -339,7 +339,7 @@ mod tests {
     }
 
     fn over_limit_refusal(limit: NamespaceLimit) -> RequestRefusal {
-        RequestRefusal::OverLimit(NamespaceViolation { limit, bytes_max: 1, namespace: "n".into() }.into())
+        RequestRefusal::OverLimit(NamespaceViolation { limit, bytes_max: 1, namespace: "n".into(), need: None }.into())
     }
 
     fn all_unknown_outcomes() -> Vec<(UnknownOutcomeCause, u16)> {
