@@ -188,10 +188,8 @@ fn a_miss_in_a_full_namespace_is_answered_at_once_without_a_lease() {
     });
 }
 
-// See Known faults.
 #[test]
-#[should_panic(expected = "ephemeral keys stay within the quota")]
-fn known_fault_ephemeral_keys_exceed_the_quota_of_a_namespace_that_evicts() {
+fn ephemeral_keys_get_the_quota_of_a_namespace_that_evicts_and_no_more() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_quota(&hosts, 2, AllKeysLru).await;
         let session = Some(open(&hosts[0], Duration::from_secs(60)).await);
@@ -201,7 +199,21 @@ fn known_fault_ephemeral_keys_exceed_the_quota_of_a_namespace_that_evicts() {
                 drop(run(&ephemeral, &["SET", &key, &value]).await);
             }
         }
-        assert!(count_keys_later(&hosts[0]).await <= KEYS_MAX, "ephemeral keys stay within the quota");
+        assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX, "ephemeral keys stay within the quota");
+    });
+}
+
+#[test]
+fn a_cache_leaves_room_for_the_ephemeral_keys_of_another_shard() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 2, AllKeysLru).await;
+        fill(&hosts[0], "b", KEYS_MAX).await;
+        let session = Some(open(&hosts[0], Duration::from_secs(60)).await);
+        let ephemeral = hosts[0].node.with_modifiers(WriteModifiers { session, ..WriteModifiers::default() });
+        for (key, value) in (0..KEYS_MAX - 10).map(|number| key_and_value("a", number)) {
+            assert_eq!(run(&ephemeral, &["SET", &key, &value]).await, Ok(RedisReply::Done));
+        }
+        assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX);
     });
 }
 
