@@ -64,6 +64,7 @@ impl<'a> KeysHandle<'a> {
             let may_write_anywhere = || request.calls().any(|call| call.is_write() && call.as_script().is_some());
             may_borrow_for(map, request.written_keys())
                 || has_lending_namespace(map) && map.release().has(Feature::QuotaNeeds) && may_write_anywhere()
+                || request.modifiers().owner.is_some() && lends_to_ephemeral_keys(map)
         })
     }
 
@@ -194,10 +195,17 @@ pub(super) fn may_borrow_for(map: &ClusterMap, mut written_keys: impl Iterator<I
 }
 
 fn has_lending_namespace(map: &ClusterMap) -> bool {
+    map.namespaces().list().iter().any(NamespaceConfig::lends) && has_loans(map, Feature::QuotaLoans)
+}
+
+fn lends_to_ephemeral_keys(map: &ClusterMap) -> bool {
+    map.namespaces().list().iter().any(NamespaceConfig::divides_ephemeral_keys)
+        && has_loans(map, Feature::EphemeralShares)
+}
+
+fn has_loans(map: &ClusterMap, feature: Feature) -> bool {
     // One of the shards is shard 0.
-    map.namespaces().list().iter().any(NamespaceConfig::lends)
-        && 2 < map.shards().len()
-        && map.release().has(Feature::QuotaLoans)
+    2 < map.shards().len() && map.release().has(feature)
 }
 
 fn lending_namespace<'a>(map: &'a ClusterMap, key: &Key) -> Option<&'a NamespaceConfig> {

@@ -8,6 +8,8 @@
 //! 1. While a namespace is within its quota, no shard is given less than it was seen to use.
 //! 2. Unless a namespace's shares may overlap, a share is raised only by what other shards are known to have given up.
 //!    An excess that an edit or a late command causes is taken back by the next pass.
+//! 3. Where they overlap, ephemeral keys have further shares, which do not. An index here is that of a
+//!    [share](NamespaceTable::share_count), of either kind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,17 +60,18 @@ impl RequestRouter {
     ) -> BoxFuture<'a, Vec<Option<NamespaceTable>>> {
         Box::pin(async move {
             let routing = self.ctx.routing_table();
+            let namespaces = with_all_shares(routing.cluster_map(), namespaces);
             let by_slots = |shard: ShardId| match routing.shard_record(shard).filter(|_| routing.has_resharded()) {
                 Some(record) => namespaces.with_fraction_of_quotas(record.slot_count(), Slot::COUNT.into()),
                 None => namespaces.with_fraction_of_quotas(1, routing.data_shards().len() as u64),
             };
-            if !divides_by_use(routing.cluster_map(), namespaces) || Mutant::EditResetsShares.is_enabled() {
+            if !divides_by_use(routing.cluster_map(), &namespaces) || Mutant::EditResetsShares.is_enabled() {
                 return shards.iter().map(|shard| Some(by_slots(*shard))).collect();
             }
             // The copies need time too.
             let timeout = STEP_TIMEOUT.min(deadline.duration_since(Instant::now()) / 2);
-            let survey = self.survey_quotas(namespaces.clone().into(), routing.data_shards(), timeout).await;
-            let quotas = namespaces.list().iter().map(|it| it.quota_bytes.unwrap_or(0));
+            let survey = self.survey_quotas(Arc::clone(&namespaces), routing.data_shards(), timeout).await;
+            let quotas = (0..namespaces.share_count()).map(|index| namespaces.share_bytes(index).unwrap_or(0));
             let shares: Vec<_> =
                 quotas.enumerate().map(|(index, bytes)| survey.shares_after_edit(index, bytes)).collect();
             let copy_for = |shard: &ShardId| {
@@ -102,7 +105,7 @@ impl RequestRouter {
                 let has_fresh_loans = turn.lent_at.is_some_and(|at| at.elapsed() < LOAN_TIME_MIN);
                 let survey = self.survey_all_quotas().await;
                 let changes: ShareChanges =
-                    (0..survey.table.list().len()).map(|it| survey.plan_pass(it, has_fresh_loans)).collect();
+                    (0..survey.table.share_count()).map(|it| survey.plan_pass(it, has_fresh_loans)).collect();
                 if self.move_shares(&survey, &changes).await.is_none() {
                     tracing::debug!("the shares of quotas are left to the next pass");
                 }
@@ -154,7 +157,7 @@ impl RequestRouter {
 
     async fn survey_all_quotas(&self) -> QuotaSurvey {
         let routing = self.ctx.routing_table();
-        let table = Arc::clone(routing.cluster_map().namespaces());
+        let table = with_all_shares(routing.cluster_map(), routing.cluster_map().namespaces());
         self.survey_quotas(table, routing.data_shards(), STEP_TIMEOUT).await.of_current_shards()
     }
 
@@ -164,7 +167,8 @@ impl RequestRouter {
             let slot_count = self.ctx.routing_table().shard_record(id)?.slot_count();
             let request = QuotaUsageRequest { shard: id, table: Arc::clone(&table) };
             let answer = self.route_and_serve_with_retries(&request, ForwardingMode::Proxy, began_at + timeout).await;
-            let (usage, shares) = answer.ok().filter(|(usage, _)| usage.len() == table.list().len())?;
+            let (usage, shares) = answer.ok().filter(|(usage, _)| usage.len() == table.share_count())?;
+            let shares = if table.has_ephemeral_shares() { Arc::new(shares.with_ephemeral_shares()) } else { shares };
             Some(ShardQuotas { id, slot_count, usage, shares })
         };
         let shards = join_all(shards.into_iter().map(ask)).await.into_iter().flatten().collect();
@@ -173,7 +177,7 @@ impl RequestRouter {
 
     /// Lowers shares, and then raises others by what that has freed. `None`: a shard has not answered.
     async fn move_shares(&self, before: &QuotaSurvey, changes: &ShareChanges) -> Option<()> {
-        let exclusive: Vec<_> = (0..changes.len()).filter(|it| !before.has_overlapping_shares(*it)).collect();
+        let exclusive: Vec<_> = (0..changes.len()).filter(|it| !before.table.share_overlaps(*it)).collect();
         let mut lowered = changes.clone();
         for index in &exclusive {
             for (share, holding) in lowered[*index].iter_mut().flatten().zip(before.holdings(*index)) {
@@ -205,7 +209,9 @@ impl RequestRouter {
     async fn log_shares(&self, survey: &QuotaSurvey, changes: &ShareChanges) -> Option<()> {
         let log = async |at: usize| {
             let shard = &survey.shards[at];
-            let shares = shard.shares.with_quotas(|index, now| changes[index].as_ref().map_or(now, |it| it[at]));
+            let shares = shard
+                .shares
+                .with_quotas(|index, now| changes.get(index).and_then(Option::as_ref).map_or(now, |it| it[at]));
             if shares == *shard.shares {
                 return Some(());
             }
@@ -216,6 +222,12 @@ impl RequestRouter {
         };
         join_all((0..survey.shards.len()).map(log)).await.into_iter().collect()
     }
+}
+
+/// Returns the cluster's namespaces with all kinds of shares that its shards can have, each as large as its quota.
+fn with_all_shares(map: &ClusterMap, namespaces: &NamespaceTable) -> Arc<NamespaceTable> {
+    let has_feature = map.release().has(Feature::EphemeralShares);
+    Arc::new(if has_feature { namespaces.with_ephemeral_shares() } else { namespaces.clone() })
 }
 
 fn divides_by_use(map: &ClusterMap, namespaces: &NamespaceTable) -> bool {

@@ -12,7 +12,7 @@ use crate::routing::RequestRouter;
 use crate::routing::forward::request_tag;
 use crate::routing::request::{AttemptResult, ServeAttemptError, ShardCall, ShardDestination, ShardRequest};
 
-/// Asks a shard how many bytes it holds of each namespace of `table`, linearizably.
+/// Asks a shard how many bytes it holds of each share of `table`, linearizably.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::routing) struct QuotaUsageRequest {
     pub(in crate::routing) shard: ShardId,

@@ -30,7 +30,7 @@ pub(super) struct ShardQuotas {
     pub(super) shares: Arc<NamespaceTable>,
 }
 
-/// For each namespace, the new shares of the surveyed shards. `None`: they stay.
+/// For each index of a share, the new shares of the surveyed shards. `None`: they stay.
 pub(super) type ShareChanges = Vec<Option<Vec<u64>>>;
 
 impl QuotaSurvey {
@@ -49,18 +49,15 @@ impl QuotaSurvey {
         let holding = |shard: &ShardQuotas| Holding {
             slot_count: shard.slot_count,
             used_bytes: shard.usage[index],
-            share_bytes: shard.shares.list().get(index).and_then(|it| it.quota_bytes).unwrap_or(0),
+            share_bytes: shard.shares.share_bytes(index).unwrap_or(0),
         };
         self.shards.iter().map(holding).collect()
     }
 
-    pub(super) fn has_overlapping_shares(&self, index: usize) -> bool {
-        self.table.list()[index].has_overlapping_shares()
-    }
-
     /// Returns what the surveyed shards may divide. A shard that is silent keeps its share.
     pub(super) fn divisible_bytes(&self, index: usize) -> Option<u64> {
-        let quota_bytes = self.table.list()[index].divided_quota_bytes()?;
+        let quota_bytes =
+            self.table.share_bytes(index).and(self.table.namespace_of_share(index).divided_quota_bytes())?;
         let held_bytes = if self.is_complete() { u64::MAX } else { sum(&self.holdings(index), |it| it.share_bytes) };
         Some(quota_bytes.min(held_bytes))
     }
@@ -68,7 +65,7 @@ impl QuotaSurvey {
     /// Returns the shares with which a new version of the namespaces begins. The shards that have it keep theirs.
     pub(super) fn shares_after_edit(&self, index: usize, quota_bytes: u64) -> Vec<u64> {
         let (mut shares, holdings) = (self.shares_by_use(index, quota_bytes), self.holdings(index));
-        if !self.table.list()[index].lends() {
+        if !self.table.share_lends(index) {
             return shares;
         }
         let is_current = |at: &usize| self.shards[*at].shares.version == self.table.version;
@@ -85,37 +82,50 @@ impl QuotaSurvey {
 
     /// Returns a shard's share of a new version of the namespaces, while silent shards may have borrowed any of the rest.
     pub(super) fn share_beside_outage(&self, at: usize, index: usize, by_slots_bytes: u64) -> u64 {
-        let (shard, new) = (&self.shards[at], &self.table.list()[index]);
-        let old = shard.shares.list().iter().find(|old| old.prefix == new.prefix && old.lends() && new.lends());
-        old.and_then(|old| old.quota_bytes).unwrap_or(by_slots_bytes).max(shard.usage[index])
+        let (shard, prefix) = (&self.shards[at], &self.table.namespace_of_share(index).prefix);
+        let is_same =
+            |old: &usize| shard.shares.share_lends(*old) && shard.shares.namespace_of_share(*old).prefix == *prefix;
+        let old = (0..shard.shares.share_count()).find(is_same).filter(|_| self.table.share_lends(index));
+        old.and_then(|old| shard.shares.share_bytes(old)).unwrap_or(by_slots_bytes).max(shard.usage[index])
     }
 
     fn shares_by_use(&self, index: usize, quota_bytes: u64) -> Vec<u64> {
-        if self.has_overlapping_shares(index) {
-            overlapping_shares(quota_bytes, &self.holdings(index))
-        } else {
-            resting_shares(quota_bytes, &self.holdings(index))
+        let mut holdings = self.holdings(index);
+        if !self.table.share_overlaps(index) {
+            return resting_shares(quota_bytes, &holdings);
         }
+        // No shard can give up its ephemeral keys, so the other keys divide what those leave.
+        let ephemeral = self.table.ephemeral_share_index(index);
+        let kept: Vec<_> = self.shards.iter().map(|shard| ephemeral.map_or(0, |it| shard.usage[it])).collect();
+        for (holding, kept_bytes) in holdings.iter_mut().zip(&kept) {
+            holding.used_bytes = holding.used_bytes.saturating_sub(*kept_bytes);
+        }
+        let left_bytes = kept.iter().copied().fold(quota_bytes, u64::saturating_sub);
+        overlapping_shares(left_bytes, &holdings)
+            .into_iter()
+            .zip(kept)
+            .map(|(share, kept_bytes)| share + kept_bytes)
+            .collect()
     }
 
     pub(super) fn plan_pass(&self, index: usize, has_fresh_loans: bool) -> Option<Vec<u64>> {
         let (quota_bytes, holdings) = (self.divisible_bytes(index)?, self.holdings(index));
         let shares = self.shares_by_use(index, quota_bytes);
-        let is_overdrawn = !self.has_overlapping_shares(index) && quota_bytes < sum(&holdings, Holding::claimed_bytes);
+        let is_overdrawn = !self.table.share_overlaps(index) && quota_bytes < sum(&holdings, Holding::claimed_bytes);
         let is_notable = |(holding, share): (&Holding, &u64)| {
             let lowest_ignored = holding.share_bytes - holding.room_bytes() / NOTABLE_CHANGE_DIVISOR;
             !(lowest_ignored..=holding.share_bytes).contains(share)
         };
-        let may_move = !has_fresh_loans || !self.table.list()[index].lends();
+        let may_move = !has_fresh_loans || !self.table.share_lends(index);
         let is_due = is_overdrawn || holdings.len() == 1 || may_move && holdings.iter().zip(&shares).any(is_notable);
         is_due.then_some(shares)
     }
 
     pub(super) fn plan_loans(&self, asked: &[QuotaBorrower], terms: LoanTerms) -> (QuotaLoan, ShareChanges) {
-        let mut changes: ShareChanges = vec![None; self.table.list().len()];
+        let mut changes: ShareChanges = vec![None; self.table.share_count()];
         let mut loans = Vec::new();
-        for (index, change) in changes.iter_mut().enumerate().filter(|(it, _)| self.table.list()[*it].lends()) {
-            let named = asked.iter().filter(|((name, _), _)| *name == self.table.list()[index].name);
+        for (index, change) in changes.iter_mut().enumerate().filter(|(it, _)| self.table.share_lends(*it)) {
+            let named = asked.iter().filter(|((name, _), _)| *name == self.table.namespace_of_share(index).name);
             let position = |id: ShardId| self.shards.iter().position(|it| it.id == id);
             let borrowers: Vec<_> = named.filter_map(|((_, id), bytes)| Some((position(*id)?, *bytes))).collect();
             if !borrowers.is_empty() {

@@ -1,4 +1,9 @@
 //! Namespaces: key prefixes with settings of their own.
+//!
+//! ```text
+//!   table   version u64 | namespaces u16 | namespace ...
+//!           or, since 0.6: version u64 | 0xffff | ephemeral shares u16 | u64 ... | namespaces u16 | namespace ...
+//! ```
 
 use std::fmt;
 
@@ -15,7 +20,13 @@ pub struct NamespaceTable {
     pub version: u64,
     /// Ascending by prefix. No prefix starts with another.
     list: Vec<NamespaceConfig>,
+    /// For each namespace, the most bytes of ephemeral keys that a data shard may hold, if it
+    /// [divides them](NamespaceConfig::divides_ephemeral_keys). Empty in the cluster's table, and before release 0.6.
+    ephemeral_shares: Vec<u64>,
 }
+
+/// No table has so many namespaces.
+const EPHEMERAL_SHARES_MARK: u16 = u16::MAX;
 
 /// The settings of the keys that start with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,8 +76,14 @@ impl NamespaceConfig {
     }
 
     /// Whether several shards may be offered the same free bytes, because eviction can undo an excess.
-    pub fn has_overlapping_shares(&self) -> bool {
+    fn has_overlapping_shares(&self) -> bool {
         self.eviction_policy_at_quota().evicts_all_keys()
+    }
+
+    /// Whether each shard has a second share, for ephemeral keys. No eviction undoes an excess of those, so these
+    /// shares add up to the quota, and are lent.
+    pub fn divides_ephemeral_keys(&self) -> bool {
+        self.divided_quota_bytes().is_some() && self.has_overlapping_shares()
     }
 
     fn overlaps(&self, other: &Self) -> bool {
@@ -123,13 +140,65 @@ impl NamespaceTable {
         self.with_quotas(|_, quota| Self::fraction_of_quota(quota, part, whole))
     }
 
-    /// Returns the table with other shares of the quotas that shards divide. `share` gets a namespace's index and quota.
+    /// Returns the table with other shares of the quotas that shards divide. `share` gets a share's index and bytes.
     pub fn with_quotas(&self, share: impl Fn(usize, u64) -> u64) -> Self {
         let mut table = self.clone();
         for (index, namespace) in table.list.iter_mut().enumerate().filter(|(_, it)| !it.has_hash_tag()) {
             namespace.quota_bytes = namespace.quota_bytes.map(|quota| share(index, quota));
         }
+        for (index, bytes) in (self.list.len()..).zip(&mut table.ephemeral_shares) {
+            *bytes = self.share_bytes(index).map_or(0, |quota| share(index, quota));
+        }
         table
+    }
+
+    /// Returns the table with shares for ephemeral keys, if it needs any. New ones allow what the other shares do.
+    pub fn with_ephemeral_shares(&self) -> Self {
+        let mut table = self.clone();
+        if !self.has_ephemeral_shares() && self.list.iter().any(NamespaceConfig::divides_ephemeral_keys) {
+            let bytes = |it: &NamespaceConfig| it.quota_bytes.filter(|_| it.divides_ephemeral_keys()).unwrap_or(0);
+            table.ephemeral_shares = self.list.iter().map(bytes).collect();
+        }
+        table
+    }
+
+    pub(crate) fn without_ephemeral_shares(&self) -> Self {
+        Self { ephemeral_shares: Vec::new(), ..self.clone() }
+    }
+
+    pub fn has_ephemeral_shares(&self) -> bool {
+        !self.ephemeral_shares.is_empty()
+    }
+
+    /// Returns how many indexes of shares there are. The first are those of the namespaces, and the shares for
+    /// ephemeral keys follow in the same order.
+    pub fn share_count(&self) -> usize {
+        self.list.len() + self.ephemeral_shares.len()
+    }
+
+    pub fn namespace_of_share(&self, index: usize) -> &NamespaceConfig {
+        &self.list[index % self.list.len()]
+    }
+
+    /// Returns the index of the share for ephemeral keys, if the namespace at `index` has one.
+    pub fn ephemeral_share_index(&self, index: usize) -> Option<usize> {
+        Some(self.list.len() + index).filter(|it| self.share_bytes(*it).is_some())
+    }
+
+    /// Returns the bytes of the share at `index`, which in the cluster's table are the whole quota.
+    pub fn share_bytes(&self, index: usize) -> Option<u64> {
+        let Some(at) = index.checked_sub(self.list.len()) else { return self.list[index].quota_bytes };
+        self.ephemeral_shares.get(at).copied().filter(|_| self.list[at].divides_ephemeral_keys())
+    }
+
+    /// Whether a shard may borrow for the share at `index`.
+    pub fn share_lends(&self, index: usize) -> bool {
+        self.list.get(index).map_or_else(|| self.share_bytes(index).is_some(), NamespaceConfig::lends)
+    }
+
+    /// Whether the shards' shares at `index` may add up to more than the quota.
+    pub fn share_overlaps(&self, index: usize) -> bool {
+        self.list.get(index).is_some_and(NamespaceConfig::has_overlapping_shares)
     }
 
     pub fn fraction_of_quota(bytes: u64, part: u64, whole: u64) -> u64 {
@@ -167,8 +236,8 @@ const NEED_WORDS: [&str; 3] = [
 ];
 
 impl QuotaNeed {
-    /// Returns the namespace's name and the need, if a call has failed for a violation that has one. A failure has only a
-    /// kind and a text on its way through scripts and between nodes. What a script raises is of another kind.
+    /// Returns the namespace's name and the need, if a call has failed for a violation that has one. A failure has only
+    /// a kind and a text on its way through scripts and between nodes. What a script raises is of another kind.
     pub fn of_failure(failure: &Failure) -> Option<(&str, Self)> {
         let [before_name, before_bytes, before_slot] = NEED_WORDS;
         let text =
@@ -234,17 +303,27 @@ impl fmt::Display for NamespaceViolation {
 
 impl Encode for NamespaceTable {
     fn put(&self, out: &mut impl ByteSink) {
-        (self.version, &self.list).put(out);
+        self.version.put(out);
+        if self.has_ephemeral_shares() {
+            (EPHEMERAL_SHARES_MARK, &self.ephemeral_shares).put(out);
+        }
+        self.list.put(out);
     }
 }
 
 impl Decode for NamespaceTable {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
-        let (version, list): (u64, Vec<NamespaceConfig>) = input.read()?;
+        let version: u64 = input.read()?;
+        let is_marked = input.remaining_bytes().starts_with(&EPHEMERAL_SHARES_MARK.to_be_bytes());
+        let ephemeral_shares = if is_marked { input.read::<(u16, Vec<u64>)>()?.1 } else { Vec::new() };
+        let list: Vec<NamespaceConfig> = input.read()?;
+        if is_marked && ephemeral_shares.len() != list.len() {
+            return Err(DecodeError::OutOfBounds { what: "list of shares for ephemeral keys" });
+        }
         if NAMESPACES_MAX < list.len() || !list.is_sorted_by(|a, b| a.prefix < b.prefix && !a.overlaps(b)) {
             return Err(DecodeError::OutOfBounds { what: "list of namespaces" });
         }
-        Ok(Self { version, list })
+        Ok(Self { version, list, ephemeral_shares })
     }
 }
 
@@ -291,10 +370,15 @@ mod tests {
         let all = NamespaceTable {
             version: 2,
             list: vec![NamespaceConfig { policy, default_ttl, ..test_namespace("n", "p") }],
+            ephemeral_shares: Vec::new(),
         };
         let mut out = BytesMut::new();
         all.put(&mut out);
         assert_eq!(out, golden[..]);
+        let of_shard = all.with_ephemeral_shares().with_quotas(|index, bytes| bytes - index as u64);
+        let marked = [&golden[..8], &b"\xff\xff\0\x01\0\0\0\0\0\0\0\x07"[..], &golden[8..]].concat();
+        assert_eq!(of_shard.to_bytes(), marked);
+        assert_eq!(NamespaceTable::get(&mut &marked[..]), Ok(of_shard));
         assert_eq!(NamespaceTable::get(&mut out), Ok(all));
         assert!((0..golden.len()).all(|end| NamespaceTable::get(&mut &golden[..end]).is_err()));
     }
@@ -337,7 +421,8 @@ mod tests {
     #[test]
     fn quota_is_divided_unless_the_prefix_has_a_hash_tag() {
         for (prefix, share) in [("a", 2), ("a{", 2), ("{}{a}", 2), ("a{b}", 8)] {
-            let all = NamespaceTable { version: 1, list: vec![test_namespace("n", prefix)] };
+            let all =
+                NamespaceTable { version: 1, list: vec![test_namespace("n", prefix)], ..NamespaceTable::default() };
             assert_eq!(all.with_fraction_of_quotas(1, 4).list[0].quota_bytes, Some(share), "{prefix}");
         }
     }

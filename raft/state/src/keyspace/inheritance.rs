@@ -157,11 +157,11 @@ impl Keyspace {
     /// would refuse or evict what fitted a moment before. Shares that may overlap are not divided.
     fn share_of_quota(&self, index: usize, parents: &[&Parent<'_>], slots: &RangeInclusive<Slot>) -> u64 {
         let sum = |of: &dyn Fn(&Parent<'_>) -> u64| parents.iter().fold(0_u64, |sum, it| sum.saturating_add(of(it)));
-        let quota = sum(&|it| it.keyspace.namespaces.settings.list()[index].quota_bytes.unwrap_or_default());
-        let used = sum(&|it| it.keyspace.namespaces.usage(index).bytes);
+        let quota = sum(&|it| it.keyspace.namespaces.settings.share_bytes(index).unwrap_or_default());
+        let used = sum(&|it| it.keyspace.namespaces.share_usage_bytes(index));
         let (own_slots, all_slots) = (Slot::count_in(slots), sum(&|it| Slot::count_in(it.slots)));
-        let own = self.namespaces.usage(index).bytes;
-        if ReleaseVersion::V0_5 <= self.release && self.namespaces.settings.list()[index].has_overlapping_shares() {
+        let own = self.namespaces.share_usage_bytes(index);
+        if ReleaseVersion::V0_5 <= self.release && self.namespaces.settings.share_overlaps(index) {
             return quota.max(own);
         }
         match quota.checked_sub(used) {

@@ -67,6 +67,12 @@ impl ShardNamespaces {
         self.segments[2 * index + 1].under(self.release)
     }
 
+    /// Returns the bytes that count against the [share](NamespaceTable::share_count) at `index`.
+    pub(super) fn share_usage_bytes(&self, index: usize) -> u64 {
+        let Some(at) = index.checked_sub(self.settings.list().len()) else { return self.usage(index).bytes };
+        self.usage(at).bytes - self.usage(at).in_scope(EvictableKeyClass::All).bytes
+    }
+
     pub fn eviction_states(&self) -> &[NamespaceEvictionState] {
         &self.eviction_states
     }
@@ -193,11 +199,11 @@ impl Keyspace {
         &self.namespaces
     }
 
-    /// Returns the bytes that each namespace of `table` holds here, or would hold if the shard had that table.
+    /// Returns the bytes that count against each share of `table` here, or would if the shard had that table.
     pub fn quota_usage(&self, table: &Arc<NamespaceTable>) -> Vec<u64> {
         let mut copy = Self { stored: self.stored.clone(), release: self.release, ..Self::default() };
         copy.set_namespaces(Arc::clone(table));
-        (0..table.list().len()).map(|index| copy.namespaces.usage(index).bytes).collect()
+        (0..table.share_count()).map(|index| copy.namespaces.share_usage_bytes(index)).collect()
     }
 
     /// Replaces the shard's namespaces. Each takes two descents of the key tree, however many keys it has.

@@ -54,6 +54,11 @@ impl Keyspace {
         result
     }
 
+    /// Whether a key that the running write has changed will be ephemeral once that write has ended.
+    pub(super) fn is_about_to_be_owned(&self, stored: &StoredKeyValue) -> bool {
+        self.session_write.as_ref().is_some_and(|it| !it.foreign_sources.contains(&stored.to_key()))
+    }
+
     /// Notes which keys a call has changed, since a transaction can also store in a key from which it takes.
     pub(crate) fn note_changed_by(&mut self, call: &RedisCall, changed: &[Key]) {
         let Some(write) = self.session_write.as_mut().filter(|it| !it.foreign_sources.is_empty()) else { return };

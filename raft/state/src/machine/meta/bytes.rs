@@ -82,7 +82,9 @@ impl ClusterMap {
             self.eviction.put(out);
         }
         if 6 <= content {
-            (&self.users, &self.libraries, &self.namespaces).put(out);
+            // Earlier releases read backups, and know no shares for ephemeral keys.
+            let earlier = (content < 11).then(|| self.namespaces.without_ephemeral_shares());
+            (&self.users, &self.libraries, earlier.as_ref().unwrap_or(&*self.namespaces)).put(out);
         }
         if 9 <= content {
             (self.replica_count, self.last_backup_at, self.restore).put(out);
@@ -109,6 +111,7 @@ impl ClusterMap {
             || 0 < self.notify_flags.version
             || !self.jobs.by_id().is_empty()
             || self.recovered_from.is_some()
+            || self.namespaces.has_ephemeral_shares()
     }
 
     /// Decodes what [`ClusterMap::put`] appended in a snapshot of the version `content`, which is at least 2.
