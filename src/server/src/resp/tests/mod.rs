@@ -31,6 +31,7 @@ mod cluster;
 mod commands;
 mod cross_shard;
 mod databases;
+mod introspection;
 mod keyspace;
 mod large_replies;
 mod large_requests;
@@ -49,6 +50,7 @@ mod rounds;
 mod scripts;
 mod sentinel;
 mod sessions;
+mod streams;
 mod time;
 mod tracking;
 mod transactions;
@@ -433,7 +435,7 @@ fn hello_switches_the_protocol_within_a_pipeline() {
             .await;
         assert!(replies.starts_with("$-1 %7 $6 server $5 redis "), "{replies}");
         assert!(replies.ends_with("_ $2 me +RESET $-1"), "{replies}");
-        assert!(client.run_inline("GET a\r\nCLIENT INFO").await.contains(" cmd=client "));
+        assert!(client.run_inline("GET a\r\nCLIENT INFO").await.contains(" cmd=client|info "));
         let refused = client.run_inline("HELLO 4\r\nHELLO x\r\nHELLO 2 NO").await;
         let expected = "-NOPROTO unsupported protocol version \
                         -ERR Protocol version is not an integer or out of range \

@@ -275,7 +275,7 @@ fn every_master_accepts_the_same_change_of_functions() {
 #[test]
 fn a_read_that_finds_nothing_resets_idle_at_every_node_and_changes_no_key() {
     with_nodes(3, 1, async |nodes| {
-        nodes.ask(0, "XGROUP CREATE s g 0 MKSTREAM\r\nXGROUP CREATECONSUMER s g c").await;
+        nodes.ask(0, "XADD s 1 f v\r\nXGROUP CREATE s g 0\r\nXREADGROUP GROUP g c STREAMS s >").await;
         let mut watcher = RespTestClient::connect(&nodes.ports[2]);
         watcher.run_inline("WATCH s").await;
         for options in ["", "BLOCK 10"] {
@@ -285,7 +285,7 @@ fn a_read_that_finds_nothing_resets_idle_at_every_node_and_changes_no_key() {
             let ms = |field| info.split_once(field).unwrap().1.split(' ').next().unwrap().parse::<u64>().unwrap();
             assert!(ms("idle :") < 1_000 && 4_000 < ms("inactive :"), "{info}");
         }
-        assert_eq!(watcher.run_inline("MULTI\r\nXLEN s\r\nEXEC").await, "+OK +QUEUED *1 :0");
+        assert_eq!(watcher.run_inline("MULTI\r\nXLEN s\r\nEXEC").await, "+OK +QUEUED *1 :1");
     });
 }
 
