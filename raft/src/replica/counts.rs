@@ -34,6 +34,7 @@ pub struct ShardStats {
     pub leader_changes: u64,
     pub evicted: u64,
     pub expired: u64,
+    pub expired_fields: u64,
 }
 
 /// Histograms of a shard's entries and quorum checks for reads since the node started.

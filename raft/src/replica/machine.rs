@@ -88,6 +88,7 @@ pub struct SharedReplicaState {
     pub(super) outcomes: Arc<Mutex<WriteOutcomes>>,
     evicted: AtomicU64,
     expired: AtomicU64,
+    expired_fields: AtomicU64,
     applied: watch::LatestValueSender<ApplyProgress>,
     /// Notified while a key has a deadline. Following `applied` instead would wake a task for every entry.
     pub(super) has_deadline: Notify,
@@ -166,6 +167,7 @@ impl SharedReplicaState {
             outcomes: Arc::new(Mutex::new(outcomes)),
             evicted: AtomicU64::new(0),
             expired: AtomicU64::new(0),
+            expired_fields: AtomicU64::new(0),
             halted: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
             is_in_long_work: AtomicBool::new(false),
@@ -263,6 +265,10 @@ impl SharedReplicaState {
 
     pub(crate) fn expired_count(&self) -> u64 {
         self.expired.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn expired_field_count(&self) -> u64 {
+        self.expired_fields.load(Ordering::Relaxed)
     }
 
     pub(crate) fn read_content(&self) -> RwLockReadGuard<'_, AppliedReplicaState> {
@@ -374,6 +380,7 @@ impl SharedReplicaState {
         self.capacity.signal_pressure_after_apply(has_grown, 0 < changes.evicted);
         self.evicted.fetch_add(changes.evicted, Ordering::Relaxed);
         self.expired.fetch_add(changes.expired, Ordering::Relaxed);
+        self.expired_fields.fetch_add(changes.expired_fields, Ordering::Relaxed);
         if !changes.to_free.is_empty() {
             self.thread.drop_in_background(changes.to_free);
         }

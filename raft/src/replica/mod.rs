@@ -406,8 +406,9 @@ impl Shard {
     pub fn stats(&self) -> ShardStats {
         let replica = &self.inner.replica;
         let (evicted, expired) = (replica.evicted_count(), replica.expired_count());
+        let expired_fields = replica.expired_field_count();
         let HitCounts { hits, misses } = self.inner.replica.hits.get();
-        ShardStats { hits, misses, evicted, expired, ..self.inner.counts.to_stats() }
+        ShardStats { hits, misses, evicted, expired, expired_fields, ..self.inner.counts.to_stats() }
     }
 
     pub fn histograms(&self) -> &ShardHistograms {

@@ -50,4 +50,6 @@ pub struct RankedKey {
 pub struct EvictedExpiredCounts {
     pub evicted: u64,
     pub expired: u64,
+    /// The fields of hashes that have expired.
+    pub expired_fields: u64,
 }

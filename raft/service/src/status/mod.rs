@@ -224,6 +224,7 @@ impl<'a> StatusHandle<'a> {
         for counts in self.inner.replicas.all().iter().map(Shard::stats) {
             sum.evicted += counts.evicted;
             sum.expired += counts.expired;
+            sum.expired_fields += counts.expired_fields;
         }
         sum
     }

@@ -72,6 +72,7 @@ impl Keyspace {
             });
             let (count, outcome) = ended.expect("only hashes have fields");
             count_max -= count;
+            changes.expired_fields += count as u64;
             let effect = if matches!(outcome, UpdateOutcome::Empty) {
                 self.remove(key.sort_key());
                 changes.expired += 1;

@@ -91,6 +91,8 @@ pub struct AppliedKeyChanges {
     pub to_free: Vec<StoredKeyValue>,
     /// How many keys the entry removed because their deadline had passed.
     pub expired: u64,
+    /// The same for the fields of hashes.
+    pub expired_fields: u64,
     /// How many keys the entry evicted. They are among `keys`.
     pub evicted: u64,
     /// Whether the entry removed keys that `keys` and `events` do not list.

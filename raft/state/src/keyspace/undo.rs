@@ -99,6 +99,7 @@ impl Keyspace {
             events,
             to_free: _,
             expired: _,
+            expired_fields: _,
             evicted: _,
             is_incomplete: _,
             wakeups: _,

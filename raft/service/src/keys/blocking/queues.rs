@@ -163,6 +163,16 @@ impl BlockedClientQueues {
         self.state.lock().clients
     }
 
+    /// Returns how many keys clients are blocked on, and on how many of those a consumer of a group waits.
+    pub fn awaited_key_counts(&self) -> [usize; 2] {
+        let state = self.state.lock();
+        let count = |is_counted: fn(&AwaitedKey) -> bool| {
+            let counted = state.key_queues.keys().filter(|it| is_counted(it));
+            counted.map(|it| (&it.key, it.probe.db)).collect::<BTreeSet<_>>().len()
+        };
+        [count(|_| true), count(|it| it.probe.name() == "XUNREAD")]
+    }
+
     /// Whether a new client must queue for a key that has so many items.
     pub(super) fn is_awaited(&self, awaited: &AwaitedKey, items: usize) -> bool {
         // A peer's client may have been served meanwhile. With a backlog, all would then queue behind each other.

@@ -148,8 +148,10 @@ fn write_clients_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSection
     lines.add("connected_clients", port.clients.connected_count());
     lines.add("maxclients", port.connections.connections_max);
     lines.add("blocked_clients", port.wait_queues.blocked_count() + port.pause.held_client_count());
+    let names = ["total_blocking_keys", "total_blocking_keys_on_nokey"];
+    names.into_iter().zip(port.wait_queues.awaited_key_counts()).for_each(|(name, count)| lines.add(name, count));
     lines.add("pubsub_clients", port.clients.subscribed_count());
-    let names = ["tracking_clients", "tracking_total_keys", "tracking_total_prefixes"];
+    let names = ["tracking_clients", "tracking_total_keys", "tracking_total_items", "tracking_total_prefixes"];
     names.into_iter().zip(port.tracking.counts()).for_each(|(name, count)| lines.add(name, count));
 }
 
@@ -218,6 +220,7 @@ fn write_stats_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionTe
     lines.add("rejected_connections", port.connections.rejected_count());
     let removed = port.node.status().removed_key_counts();
     lines.add("expired_keys", removed.expired);
+    lines.add("expired_subkeys", removed.expired_fields);
     lines.add("evicted_keys", removed.evicted);
     lines.add("total_net_input_bytes", port.traffic.input_bytes.load(Relaxed));
     lines.add("total_net_output_bytes", port.traffic.output_bytes.load(Relaxed));

@@ -66,7 +66,7 @@ fn every_kind_of_read_is_invalidated_once_by_every_kind_of_change() {
         assert_eq!(cache.pushes().await, FLUSH);
         cache.run_tracked("GET k\r\nCLIENT TRACKING OFF").await;
         other.run_inline("SET k 1").await;
-        assert_eq!((cache.pushes().await.as_str(), port.tracking.counts()), ("", [0; 3]));
+        assert_eq!((cache.pushes().await.as_str(), port.tracking.counts()), ("", [0; 4]));
     });
 }
 
@@ -285,7 +285,7 @@ fn a_full_table_invalidates_the_keys_that_it_drops() {
             let keys: Vec<_> = (0..50).map(|n| format!("{batch}:{n}")).collect();
             invalidated += cache.run_tracked(&format!("MGET {}", keys.join(" "))).await.matches("invalidate").count();
         }
-        let [_, tracked, _] = port.tracking.counts();
+        let [_, tracked, ..] = port.tracking.counts();
         assert!(tracked < 400, "{tracked}");
         assert_eq!(tracked + invalidated, 1_000);
     });

@@ -50,6 +50,8 @@ pub(super) struct TrackedKeys {
     last_id: TrackerId,
     /// Who has read what. Entries of trackers that have gone stay until their keys change or are evicted.
     reads: BTreeSet<(Bytes, TrackerId)>,
+    /// How many distinct keys `reads` has.
+    read_keys: usize,
     read_bytes: usize,
     read_bytes_max: usize,
     /// Eviction goes round `reads`, starting after this entry.
@@ -94,6 +96,7 @@ impl TrackingTable {
             trackers: BTreeMap::new(),
             last_id: 0,
             reads: BTreeSet::new(),
+            read_keys: 0,
             read_bytes: 0,
             read_bytes_max: share.unwrap_or(usize::MAX).min(TABLE_BYTES_MAX),
             last_evicted: Default::default(),
@@ -105,10 +108,11 @@ impl TrackingTable {
         })))
     }
 
-    /// Returns the numbers of tracking connections, of their tracked keys, and of distinct prefixes.
-    pub(in crate::resp) fn counts(&self) -> [usize; 3] {
+    /// Returns the numbers of tracking connections, of tracked keys, of pairs of a key and its reader, and of distinct
+    /// prefixes.
+    pub(in crate::resp) fn counts(&self) -> [usize; 4] {
         let keys = self.lock();
-        [keys.trackers.len(), keys.reads.len(), keys.prefixes.len()]
+        [keys.trackers.len(), keys.read_keys, keys.reads.len(), keys.prefixes.len()]
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, TrackedKeys> {
@@ -213,7 +217,7 @@ impl TrackedKeys {
             && let Some((_, task)) = self.tail.take()
         {
             task.abort();
-            (self.reads, self.read_bytes) = (BTreeSet::new(), 0);
+            (self.reads, self.read_keys, self.read_bytes) = (BTreeSet::new(), 0, 0);
         }
     }
 
@@ -270,9 +274,9 @@ impl TrackedKeys {
         let key = Bytes::copy_from_slice(key);
         tracker.has_read = true;
         tracker.unanswered.entry(key.clone()).or_default();
-        let bytes = key.len() + KEY_OVERHEAD_BYTES;
-        if !is_broadcast && self.reads.insert((key, id)) {
-            self.read_bytes += bytes;
+        if !is_broadcast && self.reads.insert((key.clone(), id)) {
+            self.read_keys += usize::from(!self.has_other_reader(&key, id));
+            self.read_bytes += key.len() + KEY_OVERHEAD_BYTES;
         }
         while self.read_bytes_max < self.read_bytes {
             let next = self.reads.range(&self.last_evicted..).next().or(self.reads.first());
@@ -280,6 +284,11 @@ impl TrackedKeys {
             let (key, id) = self.last_evicted.clone();
             self.invalidate_for(id, &key);
         }
+    }
+
+    fn has_other_reader(&self, key: &Bytes, id: TrackerId) -> bool {
+        let from_key = self.reads.range((key.clone(), TrackerId::MIN)..);
+        from_key.take_while(|(read, _)| read == key).any(|(_, reader)| *reader != id)
     }
 
     /// Registers a script that is about to be sent.
@@ -391,6 +400,7 @@ impl TrackedKeys {
     fn invalidate_for(&mut self, id: TrackerId, key: &Bytes) {
         let was_read = self.reads.remove(&(key.clone(), id));
         if was_read {
+            self.read_keys -= usize::from(!self.has_other_reader(key, id));
             self.read_bytes -= key.len() + KEY_OVERHEAD_BYTES;
         }
         if let Some(tracker) = self.trackers.get_mut(&id).filter(|it| was_read || it.prefix_of(key).is_some()) {
@@ -408,7 +418,7 @@ impl TrackedKeys {
             return;
         }
         if self.trackers.values().all(may_know) {
-            (self.reads, self.read_bytes) = (BTreeSet::new(), 0);
+            (self.reads, self.read_keys, self.read_bytes) = (BTreeSet::new(), 0, 0);
             return self.invalidate_all();
         }
         self.trackers.values_mut().filter(|it| may_know(it)).for_each(Tracker::invalidate_all);
