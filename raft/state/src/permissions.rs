@@ -316,6 +316,16 @@ pub fn subcommand_names(synopsis: &'static str) -> impl Iterator<Item = &'static
     synopsis.trim_start_matches('[').split(' ').next().unwrap_or_default().split('|')
 }
 
+/// Like [`subcommand_names`], with `HELP`, which most synopses leave out.
+pub fn subcommand_names_with_help(synopsis: &'static str) -> impl Iterator<Item = &'static str> {
+    subcommand_names(synopsis).filter(|name| *name != "HELP").chain(["HELP"])
+}
+
+/// Returns the subcommand that `word` names, as the synopsis spells it.
+pub fn find_subcommand(synopsis: &'static str, word: &[u8]) -> Option<&'static str> {
+    subcommand_names_with_help(synopsis).find(|name| word.eq_ignore_ascii_case(name.as_bytes()))
+}
+
 /// Whether a channel, or the start of a pattern such as `__key*__:*`, is for keyspace notifications.
 fn is_keyspace_channel(channel: &[u8]) -> bool {
     let is_of = |mark: &&[u8]| channel.starts_with(mark) || mark.starts_with(channel);

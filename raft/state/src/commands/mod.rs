@@ -467,6 +467,7 @@ impl CommandSpec {
     }
 
     /// Whether a subcommand precedes the operation's key.
+    #[inline]
     pub fn has_subcommands(&self) -> bool {
         self.keys == KeySpec::SECOND
     }

@@ -37,7 +37,7 @@ pub(super) async fn run_attended(
     session: &mut RedisSession,
     wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
 ) -> Result<RedisReply, RedisClientDisconnected> {
-    session.client.lock_details().command = name;
+    session.client.note_command(name, None);
     let (sender, ended) = oneshot::channel();
     let stop = ended.map(|end| end.unwrap_or(LockWaitAbort::ClientLeft)).boxed();
     let node = session.login.node.clone();

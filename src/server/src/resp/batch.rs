@@ -177,7 +177,7 @@ impl PipelinedCall {
         if !self.is_transaction {
             return port.record_command_stats(slice::from_ref(&self.call), slice::from_ref(reply), client, timing);
         }
-        client.lock_details().command = "EXEC";
+        client.note_command("EXEC", None);
         port.counters.of_this_thread().count_connection_command("EXEC", timing.0, reply);
         if self.placement(&port.node.commands().call_placement_fn()) == CallPlacement::SeveralShards {
             port.slow_commands().record_cross_shard_exec(client, port.node.wall_ms(), timing.0);

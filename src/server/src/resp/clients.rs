@@ -76,6 +76,7 @@ pub(crate) struct RedisClientDetails {
     pub(super) protocol: u8,
     pub(super) db: Database,
     pub(super) command: &'static str,
+    pub(super) subcommand: Option<&'static str>,
     pub(super) allows_stale_reads: bool,
     /// How many channels, patterns and shard channels the client listens to.
     pub(super) subscriptions: [usize; 3],
@@ -329,6 +330,12 @@ impl RedisClientInfo {
         self.details.lock()
     }
 
+    #[inline]
+    pub(super) fn note_command(&self, command: &'static str, subcommand: Option<&'static str>) {
+        let mut details = self.lock_details();
+        (details.command, details.subcommand) = (command, subcommand);
+    }
+
     /// Returns the number of the port that the client has connected to.
     pub(super) fn local_port(&self) -> u16 {
         self.local.port()
@@ -432,6 +439,7 @@ impl RedisClientInfo {
             protocol,
             db,
             command,
+            subcommand,
             allows_stale_reads: _,
             subscriptions,
             block_state,
@@ -448,6 +456,7 @@ impl RedisClientInfo {
             None => (flag.to_string(), "-1".to_owned()),
             Some(id) => (format!("{flag}t").replace('N', ""), id.to_string()),
         };
+        let command = subcommand.map_or_else(|| (*command).to_owned(), |it| format!("{command}|{it}"));
         writeln!(
             out,
             "id={id} addr={address} laddr={local} name={} age={} idle={} flags={flag} db={db} sub={sub} psub={psub} \

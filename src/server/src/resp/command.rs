@@ -16,7 +16,7 @@ use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::Failure;
-use steadfast_state::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
+use steadfast_state::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess, find_subcommand};
 
 use super::attended::AttendedHandler;
 use super::reply::{is_definitely_not_applied, too_many_args_error};
@@ -174,6 +174,16 @@ impl ConnectionCommandSpec {
 
     pub(super) fn has_flag(&self, flag: ConnectionCommandFlag) -> bool {
         self.flags.contains(&flag)
+    }
+
+    /// Whether the first argument names a subcommand. The handler of `CLUSTER` tells its own apart.
+    pub(super) fn has_subcommands(&self) -> bool {
+        !self.subcommands.is_empty() || self.name == "CLUSTER"
+    }
+
+    /// Returns the subcommand that the arguments after the command's name call.
+    pub(super) fn called_subcommand(&self, args: &[Bytes]) -> Option<&'static str> {
+        find_subcommand(self.synopsis, args.first().filter(|_| self.has_subcommands())?)
     }
 
     /// Whether `args` are as many words as the command takes, its name included.

@@ -378,7 +378,7 @@ impl RedisSession {
         for (pending, args) in sent {
             let reply = pending.reply().await;
             let name = if is_keyword(&args[0], "PUBLISH") { "PUBLISH" } else { "SPUBLISH" };
-            self.client.lock_details().command = name;
+            self.client.note_command(name, None);
             self.port.counters.of_this_thread().count_connection_command(name, started.elapsed(), &reply);
             wire.has_written |= may_be_applied(&reply);
             self.write_reply(&reply, wire);
@@ -553,7 +553,8 @@ impl RedisSession {
 
     /// Runs, queues or refuses a command, as the connection's state requires.
     async fn run_or_queue_in_multi(&mut self, command: Option<&ConnectionCommandSpec>, args: &[Bytes]) -> RedisReply {
-        self.client.lock_details().command = command.map_or("", |it| it.name);
+        let subcommand = command.and_then(|it| it.called_subcommand(&args[1..]));
+        self.client.note_command(command.map_or("", |it| it.name), subcommand);
         let runnable = command.filter(|it| it.accepts_arg_count(args));
         if self.is_subscribe_only()
             && !command.is_some_and(|it| it.has_flag(ConnectionCommandFlag::AllowedWhileSubscribed))
@@ -630,7 +631,7 @@ impl RedisSession {
             }
             Some(_) | None => return false,
         };
-        self.client.lock_details().command = name;
+        self.client.note_command(name, None);
         self.port.counters.of_this_thread().count_connection_command(name, started.elapsed(), &reply);
         pipeline.push_reply(reply);
         true

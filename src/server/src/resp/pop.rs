@@ -6,7 +6,6 @@ use std::sync::Arc;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_service::keys::blocking::{BlockingCall, QueuePlace};
-use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::wait::BlockingSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
@@ -37,7 +36,7 @@ pub(super) async fn execute_blocking(
     let queues = Arc::clone(&session.port.wait_queues);
     queues.yield_if_many_keys(wait.keys.len()).await;
     let call = RedisCall { args: deep_copy_args(&call.args), ..*call };
-    session.client.lock_details().command = CommandSpec::by_number(call.operation).map_or("", |it| it.name);
+    session.client.note_command(call.name(), None);
     let mut blocking = BlockingCall::new(queues, session.login.node.clone(), call, wait);
     let result = match blocking.try_without_blocking().await.transpose() {
         Some(result) => result,

@@ -17,6 +17,7 @@ use steadfast_service::keys::blocking::BlockedClientQueues;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
+use steadfast_state::permissions::find_subcommand;
 use tokio::time::Instant;
 
 use super::capacity::RedisPortMemoryBudgets;
@@ -230,8 +231,11 @@ impl RedisPortState {
         client: &RedisClientInfo,
         (took, stages): (Duration, Option<WriteTimings>),
     ) {
-        let last = calls.last().and_then(|call| CommandSpec::by_number(call.operation));
-        client.lock_details().command = last.map_or("", |operation| operation.name);
+        let last = calls.last().and_then(|call| Some((CommandSpec::by_number(call.operation)?, &call.args)));
+        let subcommand = last
+            .filter(|(it, _)| it.has_subcommands())
+            .and_then(|(it, args)| find_subcommand(it.synopsis, args.first()?));
+        client.note_command(last.map_or("", |(it, _)| it.name), subcommand);
         self.counters.of_this_thread().count_batch(calls, outputs, took);
         if Duration::from_micros(self.slow_from_us.load(Relaxed)) <= took {
             let timing = RequestTiming { at_ms: self.node.wall_ms(), took, stages };

@@ -135,7 +135,7 @@ impl RedisSubscriptions {
             }
         }
         self.note_counts();
-        self.client.lock_details().command = name;
+        self.client.note_command(name, None);
         Ok(())
     }
 
