@@ -59,6 +59,8 @@ pub(crate) struct RedisClientInfo {
     connected_at: u64,
     last_request_at: AtomicU64,
     details: Mutex<RedisClientDetails>,
+    /// Whether the name of the client's latest command is in lower case.
+    uses_lower_case: AtomicBool,
     must_close: AtomicBool,
     is_aborted: AtomicBool,
     wakeup: AtomicWaker,
@@ -116,6 +118,7 @@ impl RedisClientRegistry {
             connected_at: now,
             last_request_at: AtomicU64::new(now),
             details: Mutex::default(),
+            uses_lower_case: AtomicBool::new(false),
             must_close: AtomicBool::new(false),
             is_aborted: AtomicBool::new(false),
             wakeup: AtomicWaker::new(),
@@ -334,6 +337,16 @@ impl RedisClientInfo {
     pub(super) fn note_command(&self, command: &'static str, subcommand: Option<&'static str>) {
         let mut details = self.lock_details();
         (details.command, details.subcommand) = (command, subcommand);
+    }
+
+    /// Notes how the client spells a command's name, which a parsed call no longer has.
+    #[inline]
+    pub(super) fn note_spelling(&self, name: &[u8]) {
+        self.uses_lower_case.store(name.first().is_some_and(u8::is_ascii_lowercase), Relaxed);
+    }
+
+    pub(super) fn uses_lower_case(&self) -> bool {
+        self.uses_lower_case.load(Relaxed)
     }
 
     /// Returns the number of the port that the client has connected to.

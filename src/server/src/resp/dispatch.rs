@@ -488,6 +488,7 @@ impl RedisSession {
             return ClassifiedRedisCommand::Refused(why);
         }
         self.show_to_monitors(&args);
+        self.client.note_spelling(&args[0]);
 
         // The connection itself handles commands without keys, and queues those of a transaction.
         if !self.is_logged_in_and_not_in_multi() || self.is_subscribe_only() {

@@ -15,8 +15,8 @@ use super::clients::RedisClientInfo;
 use super::reply::{count_reply, report_reply, text_reply};
 use crate::slow_request::{RequestTiming, SLOW_FROM, SLOWLOG_LEN_DEFAULT};
 
-/// How much of each command the slow log keeps: arguments, and bytes of each.
-const SLOWLOG_ARGS_MAX: usize = 32;
+/// How much of each command the slow log keeps: words, its name included, and bytes of each.
+const SLOWLOG_WORDS_MAX: usize = 32;
 const SLOWLOG_ARG_BYTES_MAX: usize = 128;
 const SLOWLOG_LEN_MAX: i64 = 10_000;
 /// Samples kept for `LATENCY HISTORY`.
@@ -49,6 +49,8 @@ struct SlowlogEntry {
     id: i64,
     timing: RequestTiming,
     args: Vec<Bytes>,
+    /// Whether `SLOWLOG GET` shows the command's name in lower case. The HTTP API never does.
+    is_lower_case: bool,
     address: String,
     name: Bytes,
 }
@@ -150,7 +152,7 @@ impl SlowCommands {
     fn record_slowlog(&mut self, args: Vec<Bytes>, client: &RedisClientInfo, timing: RequestTiming) {
         let (id, address) = (self.slow_count, client.address().to_string());
         let name = client.lock_details().name.clone();
-        self.slow.push_front(SlowlogEntry { id, timing, args, address, name });
+        self.slow.push_front(SlowlogEntry { id, timing, args, is_lower_case: client.uses_lower_case(), address, name });
         self.slow.truncate(usize::try_from(self.settings.slowlog_len_max).unwrap_or(SLOWLOG_LEN_DEFAULT));
         self.slow_count += 1;
     }
@@ -253,11 +255,15 @@ impl SlowCommands {
 
 impl SlowlogEntry {
     fn to_reply(&self) -> RedisReply {
+        let mut words = self.args.clone();
+        if self.is_lower_case {
+            words[0] = words[0].to_ascii_lowercase().into();
+        }
         RedisReply::List(vec![
             RedisReply::Integer(self.id),
             count_reply(self.timing.at_ms / 1_000),
             count_reply(self.timing.took.as_micros()),
-            RedisReply::List(self.args.iter().cloned().map(RedisReply::Bytes).collect()),
+            RedisReply::List(words.into_iter().map(RedisReply::Bytes).collect()),
             text_reply(&self.address),
             RedisReply::Bytes(self.name.clone()),
         ])
@@ -266,10 +272,19 @@ impl SlowlogEntry {
 
 /// Returns what the slow log shows of a command. Like Redis, it adds remarks as arguments.
 fn slowlog_args(name: &'static str, args: &[Bytes], crosses_shards: bool) -> Vec<Bytes> {
-    // A slice would pin the whole read buffer.
-    let args = args.iter().map(|arg| Bytes::copy_from_slice(&arg[..arg.len().min(SLOWLOG_ARG_BYTES_MAX)]));
-    let remark = crosses_shards.then(|| "... (across shards)".into());
-    [name.into()].into_iter().chain(args.take(SLOWLOG_ARGS_MAX)).chain(remark).collect()
+    let shorten = |arg: &Bytes| {
+        let (kept, rest) = arg.split_at(arg.len().min(SLOWLOG_ARG_BYTES_MAX));
+        let remark = if rest.is_empty() { String::new() } else { format!("... ({} more bytes)", rest.len()) };
+        // A slice would pin the whole read buffer.
+        Bytes::from([kept, remark.as_bytes()].concat())
+    };
+    // The name takes one word, and so does the remark on the arguments that are left out.
+    let (kept, rest) = args.split_at(if args.len() < SLOWLOG_WORDS_MAX { args.len() } else { SLOWLOG_WORDS_MAX - 2 });
+    let mut words = vec![Bytes::from(name)];
+    words.extend(kept.iter().map(shorten));
+    words.extend((!rest.is_empty()).then(|| Bytes::from(format!("... ({} more arguments)", rest.len()))));
+    words.extend(crosses_shards.then(|| Bytes::from("... (across shards)")));
+    words
 }
 
 fn is_known_latency_event(name: &Bytes) -> bool {
