@@ -85,6 +85,11 @@ pub(crate) fn option_keys(args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     by_get_store_options(args).filter(is_key).map(|(_, arg)| arg)
 }
 
+/// Returns the key at which a `SORT` stores its result.
+pub fn destination_arg(args: &[Bytes]) -> Option<&Bytes> {
+    by_get_store_options(args).filter(|(option, _)| option == b"STORE").last().map(|(_, arg)| arg)
+}
+
 /// Turns a `SORT` call that stores nothing into the read `SORT_RO`, which needs no log entry.
 pub fn to_sort_ro_unless_store(mut call: RedisCall) -> RedisCall {
     let is_sort = CommandSpec::by_number(call.operation).is_some_and(|it| it.name == SORT.name);

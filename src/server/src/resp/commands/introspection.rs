@@ -1,13 +1,19 @@
 //! `COMMAND`, from which clients learn where keys are, and the `HELP` of commands with subcommands.
 
 use bytes::Bytes;
-use steadfast_state::commands::args::{CommandArity, SYNTAX_ERROR, subcommand_arity_error, unknown_subcommand};
+use steadfast_state::commands::args::{
+    CommandArity, SYNTAX_ERROR, parse_integer, subcommand_arity_error, unknown_subcommand,
+};
 use steadfast_state::commands::glob::glob_matches;
+use steadfast_state::commands::key::sort::destination_arg;
 use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
-use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess, subcommand_names};
+use steadfast_state::permissions::{
+    AclCategory, CommandPermission, RequiredAccess, subcommand_names, subcommand_names_with_help,
+};
 
+use super::key_flags::{CHANGES, KeyFlags, OVERWRITES, READS, special_key_flags};
 use crate::resp::command::ConnectionCommandHandler::{Stateless, Subscription};
 use crate::resp::command::{
     ConnectionCommandContext, ConnectionCommandSpec, ConnectionCommandTable, RedisSubcommandSpec, RespHandlerResult,
@@ -167,13 +173,26 @@ impl KnownCommand {
         status_set(flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)))
     }
 
-    /// Returns what the command may do to each of its keys. A write's sources count as written too.
-    fn key_flags(self) -> &'static [&'static str] {
-        match self {
+    /// Returns what the command may do to its first key, and to each of the others.
+    fn key_flags(self) -> [KeyFlags; 2] {
+        let usual: KeyFlags = match self {
             _ if self.is_pubsub() => &["not_key"],
-            _ if self.is_write() => &["RW", "access", "update"],
-            Self::Operation(_) | Self::Connection(_) => &["RO", "access"],
-        }
+            _ if self.is_write() => CHANGES,
+            Self::Operation(_) | Self::Connection(_) => READS,
+        };
+        special_key_flags(self.name()).unwrap_or([usual; 2])
+    }
+
+    /// Returns the permissions of the command and of each of its subcommands.
+    fn permissions(self) -> impl Iterator<Item = CommandPermission> {
+        let has_subcommands = match self {
+            Self::Operation(it) => it.has_subcommands(),
+            Self::Connection(own) => own.has_subcommands(),
+        };
+        let subcommands = subcommand_names_with_help(self.synopsis_and_keys().0).filter(move |_| has_subcommands);
+        std::iter::once("")
+            .chain(subcommands)
+            .map(move |subcommand| CommandPermission { subcommand, ..self.permission(subcommand) })
     }
 
     /// Returns the command's entry in `COMMAND`, or the entry of a subcommand with this name and arity.
@@ -264,11 +283,10 @@ fn command_docs(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerRes
 }
 
 fn command_list(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerResult {
-    let subcommands = table.0.iter().flat_map(|it| it.subcommands.iter().map(|sub| it.permission(sub.0.as_bytes())));
     let name = |it: &CommandPermission| {
         [it.name, it.subcommand].join(if it.subcommand.is_empty() { "" } else { "|" }).to_ascii_lowercase()
     };
-    let mut commands: Vec<_> = KnownCommand::all(table).map(|it| it.permission("")).chain(subcommands).collect();
+    let mut commands: Vec<_> = KnownCommand::all(table).flat_map(KnownCommand::permissions).collect();
     match args {
         [] => {}
         [filter, by, value] if is_keyword(filter, "FILTERBY") => {
@@ -302,8 +320,21 @@ fn find_keys(table: ConnectionCommandTable, words: &[Bytes]) -> Result<(KnownCom
         // Only `WATCH` is left, whose arguments are all keys.
         return Ok((command, args.iter().cloned().map(RedisReply::Bytes).collect()));
     };
-    let destination = RedisCall::new(number, args.to_vec()).geosearchstore_args().and_then(|it| it.into_iter().next());
-    let keys: Vec<_> = operation.key_args(args).cloned().chain(destination).map(RedisReply::Bytes).collect();
+    let count = usize::from(spec.numkeys_at).checked_sub(1).and_then(|at| args.get(at..)?.split_first());
+    if let Some((count, rest)) = count.filter(|_| operation.category != AclCategory::Scripting)
+        && parse_integer(count).and_then(|it| usize::try_from(it).ok()).is_none_or(|it| rest.len() < it)
+    {
+        return Err("Invalid arguments specified for command".into());
+    }
+    let keys: Vec<_> = if spec.has_sort_options {
+        // Patterns are no keys, and only the last destination counts.
+        let destination = destination_arg(args).filter(|_| operation.is_write());
+        args.first().into_iter().chain(destination).cloned().map(RedisReply::Bytes).collect()
+    } else {
+        let destination =
+            RedisCall::new(number, args.to_vec()).geosearchstore_args().and_then(|it| it.into_iter().next());
+        operation.key_args(args).cloned().chain(destination).map(RedisReply::Bytes).collect()
+    };
     if keys.is_empty() && operation.category != AclCategory::Scripting {
         return Err(NO_KEYS.into());
     }
@@ -312,8 +343,12 @@ fn find_keys(table: ConnectionCommandTable, words: &[Bytes]) -> Result<(KnownCom
 
 fn command_getkeysandflags(table: ConnectionCommandTable, args: &[Bytes]) -> RespHandlerResult {
     let (command, keys) = find_keys(table, args)?;
-    let flags = status_set(command.key_flags().iter().copied());
-    Ok(RedisReply::List(keys.into_iter().map(|key| RedisReply::List(vec![key, flags.clone()])).collect()))
+    // A `SET` reads its key only to return it or to compare it.
+    let reads = |option: &Bytes| ["GET", "IFEQ", "IFNE", "IFDEQ", "IFDNE"].iter().any(|it| is_keyword(option, it));
+    let is_blind_set = command.name() == "SET" && !args.iter().skip(3).any(reads);
+    let [first, others] = if is_blind_set { [OVERWRITES; 2] } else { command.key_flags() };
+    let flags = flags_in_turn(first, others);
+    Ok(RedisReply::List(keys.into_iter().zip(flags).map(|(key, flags)| RedisReply::List(vec![key, flags])).collect()))
 }
 
 /// Returns an arity as Redis gives it: the words, name included, and negative if there may be more.
@@ -326,8 +361,13 @@ fn status_set(words: impl Iterator<Item = &'static str>) -> RedisReply {
     RedisReply::Set(words.map(|word| RedisReply::Status(word.into())).collect())
 }
 
+/// Returns the flags of one key after the other, without end.
+fn flags_in_turn(first: KeyFlags, others: KeyFlags) -> impl Iterator<Item = RedisReply> {
+    std::iter::once(first).chain(std::iter::repeat(others)).map(|flags| status_set(flags.iter().copied()))
+}
+
 /// Returns Redis's key specifications: for each run of keys, where it begins and how it goes on.
-fn key_specs(keys: KeySpec, may_store: bool, flags: &'static [&'static str]) -> Vec<RedisReply> {
+fn key_specs(keys: KeySpec, may_store: bool, [first, others]: [KeyFlags; 2]) -> Vec<RedisReply> {
     let number = |number: i16| RedisReply::Integer(number.into());
     let step = |kind: &str, spec: RedisReply| map_reply([("type", text_reply(kind)), ("spec", spec)]);
     let index = |at: u8| step("index", map_reply([("index", number(at.into()))]));
@@ -335,10 +375,15 @@ fn key_specs(keys: KeySpec, may_store: bool, flags: &'static [&'static str]) -> 
         step("range", map_reply([("lastkey", number(last)), ("keystep", number(by.into())), ("limit", number(limit))]))
     };
     let mut runs = Vec::new();
-    if 0 < keys.first {
+    let mut start = keys.first;
+    if first != others {
+        runs.push((index(start), range(0, 1, 0)));
+        start += 1;
+    }
+    if 0 < start && (keys.last < 0 || i16::from(start) <= i16::from(keys.last)) {
         // Unless it counts from the end, the last is relative to the first.
-        let last = i16::from(keys.last) - if keys.last < 0 { 0 } else { i16::from(keys.first) };
-        runs.push((index(keys.first), range(last, keys.step, 0)));
+        let last = i16::from(keys.last) - if keys.last < 0 { 0 } else { i16::from(start) };
+        runs.push((index(start), range(last, keys.step, 0)));
     }
     if 0 < keys.numkeys_at {
         let counted = map_reply([
@@ -355,8 +400,7 @@ fn key_specs(keys: KeySpec, may_store: bool, flags: &'static [&'static str]) -> 
     if keys.has_sort_options || may_store {
         runs.push((step("unknown", map_reply([])), step("unknown", map_reply([]))));
     }
-    let spec = |(begin, find)| {
-        map_reply([("flags", status_set(flags.iter().copied())), ("begin_search", begin), ("find_keys", find)])
-    };
-    runs.into_iter().map(spec).collect()
+    let flags = flags_in_turn(first, others);
+    let spec = |((begin, find), flags)| map_reply([("flags", flags), ("begin_search", begin), ("find_keys", find)]);
+    runs.into_iter().zip(flags).map(spec).collect()
 }

@@ -32,6 +32,7 @@ mod config;
 mod function;
 mod info;
 mod introspection;
+mod key_flags;
 mod keyless;
 mod keyspace;
 mod pubsub;

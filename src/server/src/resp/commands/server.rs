@@ -8,6 +8,7 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::timeout;
 
+use super::introspection::help_reply;
 use super::keyspace;
 use crate::resp::cluster::{RedisClusterTopology, RedisRole, redis_node_id};
 use crate::resp::command::ConnectionCommandHandler::Immediate;
@@ -105,6 +106,7 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
         (b"NODES", []) => report_reply(&topology.format_nodes()),
         (b"REPLICAS" | b"SLAVES", [master]) => topology.replicas_reply(master),
         (b"INFO", []) => report_reply(&topology.cluster_info_text()),
+        (b"HELP", []) => help_reply(it.command.name, it.command.synopsis),
         (b"MYID", []) => match port.node.status().cluster().member {
             Some((_, node)) => text_reply(&redis_node_id(port.node.cluster_id(), node)),
             None => {
