@@ -54,9 +54,9 @@ pub(crate) const XTRIM: CommandSpec = CommandSpec {
         let none = Failure::invalid_argument("syntax error, XTRIM must be called with a trimming strategy");
         let trim = StreamTrimOptions::validate_and_set_limit(trimming, limit)?.ok_or(none)?;
         args.write(|edit| {
-            let (policy, visits) = (policy.unwrap_or_default(), edit.visit_budget());
+            let (policy, visits, release) = (policy.unwrap_or_default(), edit.visit_budget(), edit.release());
             edit.update_collection(&key, |stream: &mut Stream| {
-                Ok(RedisReply::from_count(trim.apply(stream, policy, visits)))
+                Ok(RedisReply::from_count(trim.apply(stream, policy, visits, release)))
             })
         })
     }),
@@ -227,7 +227,13 @@ impl StreamTrimOptions {
     }
 
     /// Trims a stream, and returns how many entries are gone.
-    fn apply(self, stream: &mut Stream, policy: ReferencePolicy, mut visits: ItemVisitBudget<'_>) -> usize {
+    fn apply(
+        self,
+        stream: &mut Stream,
+        policy: ReferencePolicy,
+        mut visits: ItemVisitBudget<'_>,
+        release: ReleaseVersion,
+    ) -> usize {
         let all = stream.all_entry_positions();
         let mut count = match self.threshold {
             TrimThreshold::MaxLen(keeps) => all.len().saturating_sub(keeps),
@@ -235,7 +241,10 @@ impl StreamTrimOptions {
         };
         let limit = if self.limit == 0 { usize::MAX } else { self.limit };
         if self.is_approximate && (count < all.len() || limit < count) {
-            count = count.min(limit) / NODE_ENTRIES * NODE_ENTRIES;
+            // Nodes are counted from the first entry ever added, so earlier trims may have left the oldest one in part.
+            let gone = stream.metadata().entries_added.saturating_sub(all.len() as u64) % NODE_ENTRIES as u64;
+            let gone = if release < ReleaseVersion::V0_6 { 0 } else { usize::try_from(gone).expect("it is small") };
+            count = ((gone + count.min(limit)) / NODE_ENTRIES * NODE_ENTRIES).saturating_sub(gone);
         }
         let groups = policy.groups(stream);
         if groups.is_empty() {
@@ -316,7 +325,7 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
         if !makes && edit.get_typed::<Stream>(&key)?.is_none() {
             return Ok(RedisReply::Nil);
         }
-        let (now, visits, mut trimmed) = (edit.now(), edit.visit_budget(), 0);
+        let (now, visits, release, mut trimmed) = (edit.now(), edit.visit_budget(), edit.release(), 0);
         let id = edit.update_collection(&key, |stream: &mut Stream| {
             let message = once.map(|once| once.message_id(&fields));
             if let Some(id) = message.and_then(|message| stream.entry_of_message(message, now)) {
@@ -328,7 +337,7 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
                 stream.note_message(message, id, now);
             }
             if let Some(trim) = trim {
-                trimmed = trim.apply(stream, policy.unwrap_or_default(), visits);
+                trimmed = trim.apply(stream, policy.unwrap_or_default(), visits, release);
             }
             Ok(id.to_reply())
         })?;
@@ -374,13 +383,28 @@ mod tests {
         let trim =
             |is_approximate, limit| StreamTrimOptions { threshold: TrimThreshold::MaxLen(55), is_approximate, limit };
         let (keep, visits) = (ReferencePolicy::Keep, ItemVisitBudget { left: 0, taken: None });
-        assert_eq!(trim(true, 250).apply(&mut stream, keep, visits), 200);
-        assert_eq!(trim(true, 0).apply(&mut stream, keep, visits), 200);
-        assert_eq!(trim(true, 0).apply(&mut stream, keep, visits), 0);
-        assert_eq!(trim(false, 0).apply(&mut stream, keep, visits), 45);
+        let release = ReleaseVersion::V0_6;
+        assert_eq!(trim(true, 250).apply(&mut stream, keep, visits, release), 200);
+        assert_eq!(trim(true, 0).apply(&mut stream, keep, visits, release), 200);
+        assert_eq!(trim(true, 0).apply(&mut stream, keep, visits, release), 0);
+        assert_eq!(trim(false, 0).apply(&mut stream, keep, visits, release), 45);
         assert_eq!(stream.first_entry().map(|it| it.id), Some(StreamEntryId::new(446, 0)));
         let all =
             StreamTrimOptions { threshold: TrimThreshold::MinId(StreamEntryId::MAX), is_approximate: true, limit: 0 };
-        assert_eq!((all.apply(&mut stream, keep, visits), stream.len()), (55, 0));
+        assert_eq!((all.apply(&mut stream, keep, visits, release), stream.len()), (55, 0));
+    }
+
+    #[test]
+    fn a_node_that_was_trimmed_in_part_counts_as_one_only_since_0_6() {
+        let visits = ItemVisitBudget { left: 0, taken: None };
+        for (release, removed) in [(ReleaseVersion::V0_5, 100), (ReleaseVersion::V0_6, 55)] {
+            let mut stream = Stream::default();
+            (1..=300).for_each(|ms| stream.append_entry(StreamEntryId::new(ms, 0), &[Bytes::from_static(b"f")]));
+            let mut trim = |is_approximate, keeps| {
+                let options = StreamTrimOptions { threshold: TrimThreshold::MaxLen(keeps), is_approximate, limit: 0 };
+                options.apply(&mut stream, ReferencePolicy::Keep, visits, release)
+            };
+            assert_eq!((trim(false, 255), trim(true, 144)), (45, removed));
+        }
     }
 }
