@@ -152,7 +152,8 @@ fn consumer_info(
 ) -> RedisReply {
     let idle = integer_reply(view.now().0.saturating_sub(consumer.seen_at.0));
     // A read that finds nothing is not replicated. The node that answers lowers `idle` by such reads.
-    let inactive = (ReleaseVersion::V0_3 <= view.release()).then(|| ("inactive", idle.clone()));
+    let inactive =
+        (ReleaseVersion::V0_3 <= view.release()).then(|| ("inactive", unless_never_active(consumer, idle.clone())));
     map_reply(
         [
             ("name", RedisReply::Bytes(name.to_bytes())),
@@ -167,6 +168,10 @@ fn consumer_info(
         .into_iter()
         .chain(inactive),
     )
+}
+
+fn unless_never_active(consumer: StreamConsumer, time: RedisReply) -> RedisReply {
+    if consumer.awaits_first_delivery { RedisReply::Integer(-1) } else { time }
 }
 
 /// Returns the reply of `XINFO STREAM FULL`, with up to `count` entries of each kind.
@@ -212,7 +217,7 @@ fn full_group_info(
         });
         let seen = integer_reply(consumer.seen_at.0);
         let mut parts = vec![("name", RedisReply::Bytes(name.to_bytes())), ("seen-time", seen.clone())];
-        parts.extend((ReleaseVersion::V0_3 <= release).then_some(("active-time", seen)));
+        parts.extend((ReleaseVersion::V0_3 <= release).then_some(("active-time", unless_never_active(consumer, seen))));
         parts.extend([
             ("pel-count", pel_count),
             ("pending", RedisReply::List(pending.collect::<Result<_, Failure>>()?)),

@@ -38,13 +38,13 @@ pub(crate) const XGROUP: CommandSpec = CommandSpec {
             "CREATECONSUMER" => {
                 let consumer = parse_group_or_consumer_name(args)?;
                 args.write(|edit| {
-                    let now = edit.time_of_arrival();
+                    let (now, release) = (edit.time_of_arrival(), edit.release());
                     require_stream(edit.get_typed::<Stream>(&key)?)?;
                     edit.set_event_name("XGROUP-CREATECONSUMER").update_collection(&key, |stream: &mut Stream| {
                         let group = require_group(stream, &key, &group)?;
                         let is_new = stream.consumer(group, &consumer).is_none();
                         if is_new {
-                            stream.touch_consumer(group, &consumer, now);
+                            stream.touch_consumer_without_delivery(group, &consumer, now, release);
                         }
                         Ok(RedisReply::Integer(is_new.into()))
                     })

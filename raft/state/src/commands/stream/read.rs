@@ -405,13 +405,14 @@ impl ConsumerGroupReader {
         edit.update_collection(key, |stream: &mut Stream| match after {
             XreadStart::Id(id) => {
                 let (entries, ids) = self.read_pending(stream, group, id, page)?;
-                self.record_redelivery(stream, group, ids, now);
+                let consumer = stream.touch_consumer_without_delivery(group, &self.consumer, now, self.release);
+                Self::record_redelivery(stream, group, ids, consumer.number, now);
                 Ok(Some(entries))
             }
             XreadStart::Undelivered | XreadStart::Last | XreadStart::BeforeLast => {
                 let entries = self.read_new(stream, group, page, now)?;
                 if is_created && entries.is_none() {
-                    stream.touch_consumer(group, &self.consumer, now);
+                    stream.touch_consumer_without_delivery(group, &self.consumer, now, self.release);
                 }
                 Ok(entries)
             }
@@ -432,8 +433,13 @@ impl ConsumerGroupReader {
         Ok((entries, ids))
     }
 
-    fn record_redelivery(&self, stream: &mut Stream, group: ConsumerGroup, ids: Vec<StreamEntryId>, now: LogTime) {
-        let consumer = stream.touch_consumer(group, &self.consumer, now).number;
+    fn record_redelivery(
+        stream: &mut Stream,
+        group: ConsumerGroup,
+        ids: Vec<StreamEntryId>,
+        consumer: u64,
+        now: LogTime,
+    ) {
         for id in ids {
             if let Some(before) = stream.pending_entry(group, id)
                 && stream.entry(id).is_some()
@@ -459,7 +465,8 @@ impl ConsumerGroupReader {
         let taken = page.add_while_fits(replies)?;
         let ids: Vec<_> = idle[..taken.len()].iter().map(|(entry, _)| entry.id).collect();
         if !ids.is_empty() {
-            self.record_redelivery(stream, group, ids, now);
+            let consumer = stream.touch_consumer(group, &self.consumer, now).number;
+            Self::record_redelivery(stream, group, ids, consumer, now);
         }
         Ok(taken)
     }

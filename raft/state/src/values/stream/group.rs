@@ -15,6 +15,10 @@ use crate::values::stream::{CONSUMER, CONSUMER_PENDING, GROUP, PENDING, Stream, 
 /// The delivery time of a pending entry that its consumer gave back, so that it is idle enough for any claim.
 pub(crate) const NEVER: LogTime = LogTime(0);
 
+/// Set in a consumer's stored time until its first delivery, since 0.6. So the record keeps the length that earlier
+/// releases expect in a backup.
+const AWAITS_FIRST_DELIVERY: u64 = 1 << 63;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConsumerGroup {
     pub(crate) number: u64,
@@ -28,6 +32,8 @@ pub(crate) struct StreamConsumer {
     /// The number by which the consumer's pending entries refer to it.
     pub number: u64,
     pub seen_at: LogTime,
+    /// Whether the consumer is known never to have got an entry.
+    pub awaits_first_delivery: bool,
 }
 
 /// An entry that was delivered but not acknowledged.
@@ -52,7 +58,9 @@ impl ConsumerGroup {
 
 impl StreamConsumer {
     fn decode(mut value: &[u8]) -> Self {
-        Self { number: value.get_u64(), seen_at: LogTime(value.get_u64()) }
+        let (number, time) = (value.get_u64(), value.get_u64());
+        let awaits_first_delivery = time & AWAITS_FIRST_DELIVERY != 0;
+        Self { number, seen_at: LogTime(time & !AWAITS_FIRST_DELIVERY), awaits_first_delivery }
     }
 }
 
@@ -156,16 +164,38 @@ impl Stream {
         self.consumer(group, b"").unwrap_or_else(|| self.touch_consumer(group, b"", NEVER))
     }
 
-    /// Records a consumer's activity, and creates it if it is new.
+    /// Records a delivery to a consumer, and creates it if it is new.
     pub(crate) fn touch_consumer(&mut self, group: ConsumerGroup, name: &[u8], seen_at: LogTime) -> StreamConsumer {
+        self.put_consumer(group, name, seen_at, false)
+    }
+
+    /// Records that a consumer was seen without getting a new entry, and creates it if it is new.
+    pub(crate) fn touch_consumer_without_delivery(
+        &mut self,
+        group: ConsumerGroup,
+        name: &[u8],
+        seen_at: LogTime,
+        release: ReleaseVersion,
+    ) -> StreamConsumer {
+        let awaits_first_delivery = self.consumer(group, name).is_none_or(|it| it.awaits_first_delivery);
+        self.put_consumer(group, name, seen_at, awaits_first_delivery && ReleaseVersion::V0_6 <= release)
+    }
+
+    fn put_consumer(
+        &mut self,
+        group: ConsumerGroup,
+        name: &[u8],
+        seen_at: LogTime,
+        awaits_first_delivery: bool,
+    ) -> StreamConsumer {
         let known = self.consumer(group, name).map(|it| it.number);
         let number = known.unwrap_or_else(|| self.allocate_group_or_consumer_id());
         let mut record = encode_named_record_key(CONSUMER, &group.number.to_be_bytes(), name);
         let place = record.len();
         record.put_u64(number);
-        record.put_u64(seen_at.0);
+        record.put_u64(if awaits_first_delivery { seen_at.0 | AWAITS_FIRST_DELIVERY } else { seen_at.0 });
         self.0.upsert_sorted(&record, place);
-        StreamConsumer { number, seen_at }
+        StreamConsumer { number, seen_at, awaits_first_delivery }
     }
 
     /// Removes a consumer and its pending entries. Returns their number.
@@ -226,7 +256,7 @@ impl Stream {
         let before = self.clone();
         for (_, group) in before.groups() {
             for (name, consumer) in before.consumers(group) {
-                self.touch_consumer(group, name.bytes(), shift(consumer.seen_at));
+                self.put_consumer(group, name.bytes(), shift(consumer.seen_at), consumer.awaits_first_delivery);
             }
             for (id, pending) in before.pending_entries(before.prefix_range(&number_prefix(PENDING, group.number))) {
                 self.assign_pending(group, id, PendingEntry { delivered_at: shift(pending.delivered_at), ..pending });
@@ -314,5 +344,24 @@ impl Stream {
         let read = group.entries_read.filter(|_| !self.has_tombstones_after(group.last_delivered));
         let read = read.or_else(|| self.entries_added_up_to(group.last_delivered));
         if added == 0 { Some(0) } else { read.map(|read| added.saturating_sub(read)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// These bytes are on users' disks.
+    #[test]
+    fn a_consumer_without_a_delivery_is_marked_only_since_0_6() {
+        for (release, mark) in [(ReleaseVersion::V0_5, 0), (ReleaseVersion::V0_6, 0x80)] {
+            let mut stream = Stream::default();
+            let group = stream.add_group(b"g", StreamEntryId::ZERO, None);
+            stream.touch_consumer_without_delivery(group, b"c", LogTime(5), release);
+            stream.shift_delivery_times(|time| LogTime(time.0 + 1));
+            let place = encode_named_record_key(CONSUMER, &group.number.to_be_bytes(), b"c");
+            let record = stream.0.find(&place).expect("it was just made");
+            assert!(record.bytes().ends_with(&[mark, 0, 0, 0, 0, 0, 0, 6]), "{:?}", record.bytes());
+        }
     }
 }

@@ -6,7 +6,7 @@
 //! ```text
 //!   0 head                             last id | greatest deleted id | entries ever added u64 | last number u64
 //!   1 group     | name                 number u64 | last id it was given | entries it has read i64
-//!   2 consumer  | group u64 | name     number u64 | last seen u64
+//!   2 consumer  | group u64 | name     number u64 | last seen u64, since 0.6 with its top bit set until a delivery
 //!   3 pending   | group u64 | id       consumer u64 | when it was given u64 | how often u64
 //!   4 taken     | consumer u64 | id     under consumer 0, since 0.3: see `producers`
 //!   5 entry     | id                   field | value | ...

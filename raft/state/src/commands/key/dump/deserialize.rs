@@ -189,9 +189,7 @@ impl RestoredStreamBuilder {
             }
             RdbCollectionItem::ReleasedPending(id) => {
                 // Every pending entry has a consumer here. `XPENDING` in Redis shows the empty name for these too.
-                let known = stream.consumer(self.group?, b"");
-                self.consumer =
-                    stream.touch_consumer(self.group?, b"", known.map_or(LogTime(0), |it| it.seen_at)).number;
+                self.consumer = stream.holder_of_released(self.group?).number;
                 self.add(RdbCollectionItem::ConsumerPending(id))?;
             }
             // They serve only `XADD IDMP`, which is refused here.
