@@ -11,6 +11,9 @@
 //!
 //! The allocator would as readily put a copy into a chosen page. When it does, that page's free blocks are *plugged*:
 //! allocated, and kept until the walk ends.
+//!
+//! A copy can also get a new page, as when the gaps are in another thread's pages, and the old ones are freed only towards
+//! the end of the walk. So a pass copies no more than the process has room for, and leaves the rest to the next.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +44,19 @@ struct Page {
     is_chosen: bool,
 }
 
+impl Page {
+    fn used_bytes(&self) -> u64 {
+        u64::from(self.blocks) * u64::from(self.block_bytes)
+    }
+}
+
+/// The sizes of the sparse pages that a pass empties, and of those that it leaves.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct ChosenPages {
+    chosen_bytes: u64,
+    left_bytes: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Defragmenter {
     /// The pages by the number of their region, and then by their place in it.
@@ -56,22 +72,23 @@ fn place_of(address: usize, class: SizeClass) -> (usize, usize) {
 }
 
 impl Defragmenter {
-    /// Empties sparse pages if that frees at least `bytes_min`. A replica that has lasting clones keeps its blocks.
-    pub(super) async fn run(shards: &[Shard], bytes_min: u64) -> Option<()> {
+    /// Empties sparse pages if they have at least `bytes_min`, but copies at most `copied_bytes_max`. Returns whether it
+    /// has left some for that reason. `None`: a replica has lasting clones, and keeps its blocks.
+    pub(super) async fn run(shards: &[Shard], bytes_min: u64, copied_bytes_max: u64) -> Option<bool> {
         let mut defragmenter = Self::default();
         for shard in shards {
             defragmenter = shard.relocate(defragmenter).await?;
         }
-        let sparse_bytes = defragmenter.choose_pages();
-        tracing::debug!(sparse_bytes, "counted the allocator's pages");
-        for shard in shards.iter().filter(|_| bytes_min <= sparse_bytes) {
+        let ChosenPages { chosen_bytes, left_bytes } = defragmenter.choose_pages(copied_bytes_max);
+        tracing::debug!(chosen_bytes, left_bytes, "counted the allocator's sparse pages");
+        for shard in shards.iter().filter(|_| bytes_min <= chosen_bytes + left_bytes) {
             defragmenter = shard.relocate(defragmenter).await?;
         }
-        Some(())
+        Some(bytes_min <= left_bytes)
     }
 
-    /// Ends the count. Returns the bytes of the pages that are to be emptied.
-    fn choose_pages(&mut self) -> u64 {
+    /// Ends the count, and chooses the emptiest of the sparse pages, whose blocks have at most `copied_bytes_max`.
+    fn choose_pages(&mut self, copied_bytes_max: u64) -> ChosenPages {
         self.is_moving = true;
         let mut classes = BTreeMap::<_, Vec<&mut Page>>::new();
         for page in self.regions.values_mut().flatten() {
@@ -79,17 +96,24 @@ impl Defragmenter {
                 classes.entry(class).or_default().push(page);
             }
         }
-        let choose = |(class, mut pages): (SizeClass, Vec<&mut Page>)| {
+        let mut sparse = Vec::new();
+        for (class, mut pages) in classes {
             pages.sort_unstable_by_key(|page| page.blocks);
             let fullest = pages.last().map_or(0, |page| usize::from(page.blocks));
             let capacity = fullest.max((class.page_bytes - PAGE_HEADER_BYTES_MAX) / class.block_bytes);
             let blocks: usize = pages.iter().map(|page| usize::from(page.blocks)).sum();
-            let chosen = pages.len().saturating_sub((blocks + blocks / SPARE_DIVISOR).div_ceil(capacity) + 1);
-            tracing::trace!(class.block_bytes, pages = pages.len(), chosen, "counted a size class");
-            pages[..chosen].iter_mut().for_each(|page| page.is_chosen = true);
-            (chosen * class.page_bytes) as u64
-        };
-        classes.into_iter().map(choose).sum()
+            let spare = pages.len().saturating_sub((blocks + blocks / SPARE_DIVISOR).div_ceil(capacity) + 1);
+            tracing::trace!(class.block_bytes, pages = pages.len(), spare, "counted a size class");
+            sparse.extend(pages.into_iter().take(spare).map(|page| (page, class.page_bytes as u64)));
+        }
+        sparse.sort_by_key(|(page, page_bytes)| page.used_bytes() * 100 / page_bytes);
+        let (mut choice, mut copied_bytes) = (ChosenPages::default(), 0);
+        for (page, page_bytes) in sparse {
+            copied_bytes += page.used_bytes();
+            page.is_chosen = copied_bytes <= copied_bytes_max;
+            *if page.is_chosen { &mut choice.chosen_bytes } else { &mut choice.left_bytes } += page_bytes;
+        }
+        choice
     }
 
     fn count(&mut self, block: MemoryBlock) {
@@ -148,20 +172,40 @@ impl SteppedRelocator for Defragmenter {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_emptiest_pages_are_chosen_whose_blocks_fit_into_the_others() {
-        const PAGE_BYTES: usize = SizeClass::PAGE_BYTES_MIN;
-        let block = |page: usize, index, bytes| MemoryBlock { address: page * PAGE_BYTES + index * bytes, bytes };
+    const PAGE_BYTES: usize = SizeClass::PAGE_BYTES_MIN;
+
+    fn block(page: usize, index: usize, bytes: usize) -> MemoryBlock {
+        MemoryBlock { address: page * PAGE_BYTES + index * bytes, bytes }
+    }
+
+    fn count_six_pages() -> Defragmenter {
         let mut defragmenter = Defragmenter::default();
-        let blocks_in_pages = [32, 3, 20, 1, 2, 4];
-        for (page, blocks) in blocks_in_pages.into_iter().enumerate() {
+        for (page, blocks) in [32, 3, 20, 1, 2, 4].into_iter().enumerate() {
             assert!((0..blocks).all(|index| !defragmenter.wants_moved(block(page, index, 2_048))));
         }
+        defragmenter
+    }
+
+    fn emptied_pages(defragmenter: &mut Defragmenter) -> Vec<usize> {
+        (0..6).filter(|page| defragmenter.wants_moved(block(*page, 0, 2_048))).collect()
+    }
+
+    #[test]
+    fn the_emptiest_pages_are_chosen_whose_blocks_fit_into_the_others() {
+        let mut defragmenter = count_six_pages();
         // Pages of another class cannot take them, and these are full.
         (0..3 * 64).for_each(|index| _ = defragmenter.wants_moved(block(9, index, 1_024)));
-        assert_eq!(defragmenter.choose_pages(), 3 * PAGE_BYTES as u64);
-        let moved = [0, 1, 2, 3, 4, 5].map(|page| defragmenter.wants_moved(block(page, 0, 2_048)));
-        assert_eq!(moved, [false, true, false, true, true, false]);
+        let choice = defragmenter.choose_pages(u64::MAX);
+        assert_eq!(choice, ChosenPages { chosen_bytes: 3 * PAGE_BYTES as u64, left_bytes: 0 });
+        assert_eq!(emptied_pages(&mut defragmenter), [1, 3, 4]);
         assert!(!defragmenter.wants_moved(block(1, 0, 1_024)), "the page has gone to another class");
+    }
+
+    #[test]
+    fn a_pass_copies_no_more_than_it_has_room_for() {
+        let mut defragmenter = count_six_pages();
+        let choice = defragmenter.choose_pages(5 * 2_048);
+        assert_eq!(choice, ChosenPages { chosen_bytes: 2 * PAGE_BYTES as u64, left_bytes: PAGE_BYTES as u64 });
+        assert_eq!(emptied_pages(&mut defragmenter), [3, 4]);
     }
 }

@@ -131,10 +131,16 @@ impl LocalReplicas {
         self.capacity.is_following() && !headroom.is_used_up()
     }
 
+    /// Takes passes until the sparse pages are gone, or a pass frees nothing.
     async fn defragment(&self, bytes_min: u64) {
-        if self.ctx.io.memory.is_some_and(|memory| memory.release_empty_pages.is_some()) {
-            Defragmenter::run(&self.serving_data_shards(), bytes_min).await;
+        let headroom = MemoryHeadroom(self.ctx.io.memory.filter(|memory| memory.release_empty_pages.is_some()));
+        while headroom.is_limited() {
+            let before_bytes = headroom.resident_bytes();
+            let has_left = Defragmenter::run(&self.serving_data_shards(), bytes_min, headroom.copied_bytes_max()).await;
             self.release_empty_pages().await;
+            if has_left != Some(true) || before_bytes <= headroom.resident_bytes() {
+                break;
+            }
         }
     }
 

@@ -139,6 +139,12 @@ impl MemoryHeadroom {
         })
     }
 
+    /// Returns how much data may be copied before the originals are freed: half of what is left for writes, or else a
+    /// quarter of the reserve.
+    pub(crate) fn copied_bytes_max(self) -> u64 {
+        self.0.map_or(u64::MAX, |memory| (usable_bytes(memory) / 2).max(memory.limit_bytes / RESERVE_DIVISOR / 4))
+    }
+
     /// Returns how much a script may take if what is left of the process's memory is divided into so many `shares`.
     pub(crate) fn script_bytes_max(self, shares: usize) -> usize {
         let share = |memory| usize::try_from(usable_bytes(memory)).unwrap_or(usize::MAX) / shares;
