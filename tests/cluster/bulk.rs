@@ -460,7 +460,7 @@ fn a_truncated_export_file_is_refused_by_import_and_can_be_resumed() {
 
     let mut piped = cli_command(node, &["import", "-"], folder).stdin(Stdio::piped()).spawn().expect("it runs");
     let cut = format!("{MANIFEST}{{\"key\": \"piped\", \"value\": \"v\"}}\n");
-    std::io::Write::write_all(&mut piped.stdin.take().expect("a pipe"), cut.as_bytes()).expect("it reads");
+    piped.stdin.take().expect("a pipe").write_all(cut.as_bytes()).expect("it reads");
     let mut why = String::new();
     piped.stderr.take().expect("a pipe").read_to_string(&mut why).expect("text");
     assert_eq!(piped.wait().expect("a child of ours").code(), Some(1), "{why}");

@@ -262,9 +262,8 @@ fn leader_hands_over_to_a_follower_that_has_applied_its_log() {
 
 /// Runs `test` with a leader, a follower that needs a minute to apply its log although it has few entries, and a
 /// follower that has applied all. Each follower is once the slow one.
-fn with_slow_follower(test: impl AsyncFn([&SimHost; 3], &SimNetwork)) {
+fn with_slow_follower(test: &impl AsyncFn([&SimHost; 3], &SimNetwork)) {
     for step in [1, 2] {
-        let test = &test;
         with_hosts(0, move |_, fabric| async move {
             RESIDENT_BYTES.set(0);
             let hosts = start_limited_hosts(&fabric).await;
@@ -284,7 +283,7 @@ fn with_slow_follower(test: impl AsyncFn([&SimHost; 3], &SimNetwork)) {
 
 #[test]
 fn follower_that_still_applies_its_log_lets_another_win_the_election() {
-    with_slow_follower(async |[leader, _, quick], _| {
+    with_slow_follower(&async |[leader, _, quick], _| {
         leader.node.stop_without_handover().await;
         sleep(Duration::from_secs(2)).await;
         assert!(replica(quick).is_leader());
@@ -294,7 +293,7 @@ fn follower_that_still_applies_its_log_lets_another_win_the_election() {
 
 #[test]
 fn follower_that_must_win_before_it_has_applied_its_log_hands_over() {
-    with_slow_follower(async |[leader, _, quick], fabric| {
+    with_slow_follower(&async |[leader, _, quick], fabric| {
         let [from, to] = [leader, quick].map(|host| format!("m{}", host.node.id().0 - 1));
         fabric.cut_link(&from, &to);
         leader.put(0).await.expect("the slow follower stores it, and so has the longer log");
@@ -307,7 +306,7 @@ fn follower_that_must_win_before_it_has_applied_its_log_hands_over() {
 
 #[test]
 fn leader_hands_over_to_no_follower_whose_few_entries_take_long() {
-    with_slow_follower(async |[leader, _, quick], _| {
+    with_slow_follower(&async |[leader, _, quick], _| {
         leader.node.hand_over_leadership(Instant::now() + PATIENCE).await;
         assert!(replica(quick).is_leader());
     });
@@ -315,7 +314,7 @@ fn leader_hands_over_to_no_follower_whose_few_entries_take_long() {
 
 #[test]
 fn transfer_to_a_follower_that_still_applies_its_log_is_refused() {
-    with_slow_follower(async |[leader, slow, quick], _| {
+    with_slow_follower(&async |[leader, slow, quick], _| {
         let (admin, deadline) = (leader.node.admin(), Instant::now() + PATIENCE);
         let refused = admin.transfer_leader(SHARD, slow.node.id(), deadline).await.expect_err("it would not answer");
         assert!(refused.to_string().ends_with("the node is still applying its log"), "{refused}");

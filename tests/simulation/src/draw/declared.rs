@@ -13,7 +13,7 @@ use crate::script::{CLUSTER, SETTINGS, Script};
 const SEEDS_MAX: u64 = 1_500;
 // See exceptions.toml: settings-never-drawn.
 /// What is never drawn, by its beginning.
-const EXEMPT: [&str; 25] = [
+const EXEMPT: [&str; 26] = [
     // The audit sends these when it restores a backup.
     "route POST /v1/restore/check",
     "route POST /v1/restore/finish",

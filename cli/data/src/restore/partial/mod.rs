@@ -77,7 +77,7 @@ impl<'a> PartialRestore<'a> {
             has_patch_loads => has_patch_loads?.then_some(cluster),
         };
         let check = async |needs| client.check_restore(&CheckRestoreRequest { backup: 0, needs }).await;
-        let mut budgets = Budgets::default();
+        let mut budgets;
         let mut sizes = vec![0; keys.len()];
         if let Some(cluster) = &cluster {
             budgets = Budgets::read(client, cluster, &check(RestoreNeeds::default()).await?).await?;
