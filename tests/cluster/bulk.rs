@@ -525,3 +525,22 @@ fn a_resumed_import_keeps_what_was_written_after_its_lines_were_sent() {
     run("import keys --resume");
     assert_eq!([run("get k08193").trim(), run("get k08194").trim()], ["8193", "newer"]);
 }
+
+#[test]
+fn a_resumed_scan_keeps_a_newer_write_to_a_key_that_now_comes_later() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    let [port, ..] = crate::redis::open_redis_ports(&mut cluster);
+    let folder = cluster.root.path();
+    let run = |words: &str| expect_success(&run_cli(&cluster.nodes[0], &Vec::from_iter(words.split(' ')), folder));
+    // Database 1 stands in for the Redis.
+    let from = format!("redis://127.0.0.1:{port}/1");
+    run("do --db 1 MSET x old y old z old");
+    let relay = format!("http://{}", relay_that_loses_an_answer(cluster.nodes[0].http, "\"stored\":3,"));
+    let cut =
+        Command::new(PROGRAM).args(["import", "--from", &from, "--endpoint", &relay]).current_dir(folder).output();
+    assert_eq!(cut.expect("the program starts").status.code(), Some(7));
+    run("do --db 1 MSET a old b old c old");
+    run("put z newer");
+    run(&format!("import --from {from} --resume"));
+    assert_eq!([run("get a").trim(), run("get z").trim()], ["old", "newer"]);
+}

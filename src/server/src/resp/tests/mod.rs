@@ -83,7 +83,12 @@ pub(crate) fn with_request_limits(shards: u32, request_limits: RequestLimits, te
     });
 }
 
-fn with_configured_node(shards: u32, token: ClusterToken, settings: NodeTuning, test: impl AsyncFnOnce(Node)) {
+pub(crate) fn with_configured_node(
+    shards: u32,
+    token: ClusterToken,
+    settings: NodeTuning,
+    test: impl AsyncFnOnce(Node),
+) {
     steadfast_sim::simulate(7, async {
         let node = start_node_with(token, &SimNetwork::new(7), SimMachine::new("m1", SimDisk::new(7)), settings).await;
         let nodes = vec![PeerAddress("m1:7401".into())];

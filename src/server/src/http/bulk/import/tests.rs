@@ -2,9 +2,13 @@
 
 use axum::body::Body;
 use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use serde_json::json;
 use steadfast_backup::lines::import::{AlreadyExpired, ImportExpiry};
 use steadfast_codec::types::{TtlMs, Value};
+use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::ReadConsistency;
+use steadfast_service::modifiers::{IdempotencyKey, WriteModifiers};
 use steadfast_state::entry::call::RedisReply;
 use tokio::time::sleep;
 
@@ -160,16 +164,69 @@ fn a_resent_part_replaces_only_keys_that_are_older_than_its_first_attempt() {
     });
 }
 
-// See Known faults: a missing key leaves no sure trace of whether it had arrived.
 #[test]
-#[should_panic(expected = "a deleted key stays deleted")]
-fn known_fault_resumed_import_brings_back_a_deleted_key() {
+fn an_idempotency_key_makes_no_import_fail_and_leaves_room_for_other_records() {
+    let settings = NodeTuning { memory_bytes_max: Some(1 << 20), ..NodeTuning::default() };
+    crate::resp::tests::with_configured_node(1, Default::default(), settings, async |node| {
+        let line_of = |number| format!(r#"{{"key": "k{number}", "value": "v"}}"#);
+        let lines = Vec::from_iter((0..2_000).map(line_of));
+        let lines = Vec::from_iter(lines.iter().map(String::as_str));
+        for (key, count, why) in [("few", 3, None), ("", 3, Some("bad-key")), ("many", 2_000, Some("no-room"))] {
+            let response = send_import(&node, 2, ("idempotency-key", key), &lines[..count]).await;
+            assert_eq!(response.headers().get("steadfast-import-unrecorded").map(|it| it.to_str().unwrap()), why);
+        }
+        assert_eq!(node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await, Ok(2_000));
+        let idempotency_key = IdempotencyKey::new(b"other", 0).ok();
+        let other = node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
+        assert_eq!(run_command(&other, "INCR counter").await, RedisReply::Integer(1));
+    });
+}
+
+/// Sends lines again, and returns the keys of which the response says that they are in doubt.
+async fn doubts_of_resent(node: &Node, revisions: &str, lines: &[&str]) -> serde_json::Value {
+    let response = send_import(node, 2, ("steadfast-import-since", revisions), lines).await;
+    let body = response.into_body().collect().await.unwrap().to_bytes();
+    serde_json::from_slice::<serde_json::Value>(&body).unwrap()["doubts"].take()
+}
+
+#[test]
+fn a_resent_part_brings_back_no_deleted_key() {
     crate::resp::tests::with_node(1, async |node| {
         let revisions = present_revisions(&node).await;
         send_import(&node, 2, ("accept", "*/*"), &LINES_OF_EACH_KIND).await;
-        run_command(&node, "DEL plain").await;
-        send_import(&node, 2, ("steadfast-import-since", &revisions[..]), &LINES_OF_EACH_KIND).await;
-        assert_eq!(run_command(&node, "EXISTS plain").await, RedisReply::Integer(0), "a deleted key stays deleted");
+        run_command(&node, "DEL plain timed set list").await;
+        doubts_of_resent(&node, &revisions, &LINES_OF_EACH_KIND).await;
+        let count = run_command(&node, "EXISTS plain timed set list").await;
+        assert_eq!(count, RedisReply::Integer(0), "a deleted key stays deleted");
+    });
+}
+
+#[test]
+fn a_resent_part_keeps_and_names_the_keys_of_a_shard_whose_revision_is_unknown() {
+    crate::resp::tests::with_node(1, async |node| {
+        run_command(&node, "SET plain newer").await;
+        let doubts = doubts_of_resent(&node, "{}", &LINES_OF_EACH_KIND[..1]).await;
+        assert_eq!(run_command(&node, "STRLEN plain").await, RedisReply::Integer(5));
+        assert_eq!(doubts, json!({ "kept": ["plain"], "stored": [] }));
+    });
+}
+
+#[test]
+fn a_resent_part_names_a_key_whose_deletion_the_shard_may_have_forgotten() {
+    crate::resp::tests::with_node(1, async |node| {
+        let revisions = present_revisions(&node).await;
+        let doubts = doubts_of_resent(&node, &revisions, &LINES_OF_EACH_KIND[..1]).await;
+        assert_eq!(doubts, json!({ "kept": [], "stored": [] }));
+        for round in 0..20 {
+            for (name, copies) in [("MSET", 2), ("DEL", 1)] {
+                let words = (0..1_000).flat_map(|number| vec![Bytes::from(format!("{round}/{number}")); copies]);
+                let call = node.commands().parse_call(Database::ZERO, name.as_bytes(), words.collect());
+                let (mut calls, deadline) = (vec![call.unwrap()], Instant::now() + limits::TIMEOUT_MAX);
+                node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await.unwrap();
+            }
+        }
+        let doubts = doubts_of_resent(&node, &revisions, &LINES_OF_EACH_KIND[1..2]).await;
+        assert_eq!(doubts, json!({ "kept": [], "stored": ["timed"] }));
     });
 }
 
