@@ -10,7 +10,7 @@ use super::answer::{header_number, read_limited_body};
 use super::error::root_cause;
 use super::kv::Consistency;
 use super::{ApiRequest, ApiResponse, Client, ClientError, RESPONSE_GRACE, SyncBoxFuture, append_query_parameter};
-use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, ImportPart, NDJSON};
+use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, ImportPart, NDJSON, ResentImportAnswer};
 use crate::api::header;
 use crate::api::key::to_key64;
 
@@ -120,7 +120,7 @@ impl Client {
         first_line: u64,
         revisions: &str,
         part: ImportPart,
-    ) -> Result<ImportAnswer, ClientError> {
+    ) -> Result<ResentImportAnswer, ClientError> {
         let call = import_request(import_target(first_line, false), lines).with_header(header::IMPORT_SINCE, revisions);
         self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
     }

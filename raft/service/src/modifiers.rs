@@ -26,6 +26,9 @@ use super::Node;
 
 /// About what an idempotency record takes besides its reply.
 const RECORD_OVERHEAD_BYTES: usize = 128;
+/// The [parts](IdempotencyKey::for_part) of long requests get records only while a table is less than 1/N full. They
+/// are many, and other writes are refused without a record.
+const PARTS_DIVISOR: u64 = 4;
 
 /// What a client may add to any write: a lock that must still be held, an owning session, an idempotency key, or the
 /// attempt of a restore.
@@ -212,7 +215,11 @@ impl Node {
             sequence: key.sequence,
             fingerprint: if key.is_of_part { 0 } else { fingerprint() },
             ttl: TtlMs(u64::try_from(ttl.as_millis()).expect("the setting is bounded")),
-            table_bytes_max: shares.table_bytes_max(&user, share_bytes, ttl) + reserve_bytes,
+            table_bytes_max: if key.is_of_part {
+                share_bytes / PARTS_DIVISOR
+            } else {
+                shares.table_bytes_max(&user, share_bytes, ttl) + reserve_bytes
+            },
         };
         Ok(Some(idempotency))
     }

@@ -171,6 +171,27 @@ pub struct ImportAnswer {
     pub passed_over: bool,
 }
 
+/// The result of an import that may have been sent before.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResentImportAnswer {
+    #[serde(flatten)]
+    pub answer: ImportAnswer,
+    /// `None`: the cluster has not looked for newer writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub doubts: Option<ImportDoubts>,
+}
+
+/// The names of the keys for which a resent import may have decided wrongly, for people to read.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportDoubts {
+    /// They were left as they are, although the first attempt may have missed them.
+    pub kept: Vec<String>,
+    /// They were missing and are stored, although a client may have deleted them.
+    pub stored: Vec<String>,
+}
+
 /// What some readers take for line ends, and JSON does not escape by itself.
 const UNICODE_LINE_BREAKS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
 

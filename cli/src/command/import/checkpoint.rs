@@ -1,5 +1,6 @@
 //! The checkpoint file for `--resume`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -53,6 +54,12 @@ pub(super) struct LinesInFlight {
     pub(super) last_line: u64,
     /// The shards' revisions before those lines were first sent.
     pub(super) revisions: String,
+    /// The hashes of their keys, if they are from a running Redis: a second scan may return those at other lines.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) keys: BTreeSet<u64>,
+    /// Whether they have been sent again, and the answer that names the keys in doubt has yet to arrive.
+    #[serde(default)]
+    pub(super) awaits_doubts: bool,
 }
 
 /// Stores the checkpoint, if the source is resumable.
@@ -147,7 +154,7 @@ impl ImportCheckpointFile {
             skipped: source.skipped_memcached_keys(),
             passed_over_at: source.passed_over_at,
             unfinished,
-            in_flight: self.in_flight().filter(|it| lines < it.last_line),
+            in_flight: self.in_flight().filter(|it| lines < it.last_line || !it.keys.is_empty()),
             ..self.current.clone()
         };
         self.write(&kept)
@@ -203,6 +210,11 @@ impl ImportCheckpointFile {
             let advice = "change to a writable directory: the import's progress is saved there";
             unusable_source_error(&path.display().to_string(), &error.to_string(), advice)
         })
+    }
+
+    /// Whether the source is a running Redis.
+    pub(super) fn is_of_scan(&self) -> bool {
+        self.current.place.is_some()
     }
 
     pub(super) fn is_enabled(&self) -> bool {

@@ -228,6 +228,12 @@ impl Keyspace {
         stored.unwrap_or_else(|| self.removals.last_revision(key.sort_key()))
     }
 
+    /// Returns the revision of the key's last write, even if the key is gone. 0: there was none, or it is forgotten.
+    pub(crate) fn known_revision(&self, key: &Key) -> Revision {
+        let stored = self.stored.get(key.sort_key()).map(StoredKeyValue::revision);
+        stored.or_else(|| self.removals.known_revision(key.sort_key())).unwrap_or_default()
+    }
+
     /// Returns the number of keys, those past their deadline and not yet removed included.
     pub(crate) fn len(&self) -> usize {
         self.stored.len()

@@ -74,6 +74,13 @@ impl RemovedKeyTable {
         self.floor.max(others).max(own.map(|(_, revision)| *revision).unwrap_or_default())
     }
 
+    /// Returns the revision of the last removed version of `key`, if the table still tells it from other keys.
+    pub(super) fn known_revision(&self, key: &[u8]) -> Option<Revision> {
+        let (index, fingerprint) = bucket_and_fingerprint(key);
+        let bucket = &self.pages[index / PAGE_BUCKETS].as_ref()?[index % PAGE_BUCKETS];
+        bucket.keys.iter().find(|(known, _)| *known == fingerprint).map(|(_, revision)| *revision)
+    }
+
     fn bucket_mut(&mut self, index: usize) -> &mut RemovedKeyBucket {
         let page = &mut Arc::make_mut(&mut self.pages)[index / PAGE_BUCKETS];
         let page = page.get_or_insert_with(|| Arc::new([RemovedKeyBucket::default(); PAGE_BUCKETS]));

@@ -85,6 +85,9 @@ fn calls_that_load_keys_keep_their_numbers_and_arguments() {
         assert!(validate_call_within(&call, ReleaseVersion::V0_4, RequestLimits::V0_2).is_err());
         assert!(validate_call_within(&call, ReleaseVersion::V0_5, RequestLimits::V0_2).is_ok());
     }
+    let call = RedisCall::revisions_of_key(&key);
+    assert_eq!((call.operation, Bytes::from(call.args.concat())), (0xfed, unhex("6b")));
+    assert!(validate_call_within(&call, ReleaseVersion::V0_5, RequestLimits::V0_2).is_err());
 }
 
 #[test]

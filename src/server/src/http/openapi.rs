@@ -226,6 +226,7 @@ const HEADERS: &[(&str, HeaderValueType, &str)] = &[
     (header::EXISTED, HeaderValueType::Flag, "Whether the key existed."),
     (header::EXPIRES_IN, HeaderValueType::Number, "The key's remaining TTL, in milliseconds."),
     (header::IMPORT_LINES, HeaderValueType::Number, "The number of lines known to be imported."),
+    (header::IMPORT_UNRECORDED, HeaderValueType::Text, "Why keys got no record under the idempotency key."),
     (header::LEADER, HeaderValueType::Number, "The shard's leader."),
     (header::LEASE, HeaderValueType::Text, "A miss lease: fetch the value and store it with this as `If-Match`."),
     (header::LOG_TIME, HeaderValueType::Number, "The shard's clock as of the response, in Unix milliseconds."),
@@ -282,6 +283,7 @@ fn openapi_success_header_refs(route: &HttpRoute, status: u16) -> Value {
         ("/v1/kv" | "/v1/kv/{key}" | "/v1/incr" | "/v1/incr/{key}" | "/v1/txn", _) => {
             &[METADATA_HEADERS, VERSION_HEADERS]
         }
+        ("/v1/import", _) => &[&["cache-control", header::IMPORT_UNRECORDED]],
         ("/v1/command", _) => &[METADATA_HEADERS, &[header::STALENESS_MS]],
         ("/v1/mget" | "/v1/batch", _) => &[&["cache-control", header::SERVER_TIMING, header::BATCH_FAILED]],
         _ => &[&["cache-control"]],

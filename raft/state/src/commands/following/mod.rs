@@ -26,7 +26,7 @@ pub mod patch;
 pub mod staging;
 
 /// The operations in the order of their numbers, which logs and change streams hold.
-const OPERATIONS: [&CommandSpec; 13] = [
+const OPERATIONS: [&CommandSpec; 14] = [
     &PATCH,
     &CLEAR_SLOTS,
     &GET_CHECKPOINT,
@@ -40,6 +40,7 @@ const OPERATIONS: [&CommandSpec; 13] = [
     &DIGEST_AS_OF,
     &BYTES,
     &PATCH_ALL,
+    &REVISIONS,
 ];
 const FIRST_NUMBER: u16 = 0xfe0;
 const STAGING_KEY_IS_GONE: &str = "a large key was deleted or evicted while it was being built";
@@ -275,6 +276,23 @@ const PATCH_ALL: CommandSpec = CommandSpec {
     ..PATCH
 };
 
+const REVISIONS: CommandSpec = CommandSpec {
+    name: "FOLLOW.REVISIONS",
+    synopsis: "key",
+    summary: "Returns the revision of a key, that of its last known write, and the highest that it may have had.",
+    handler: CommandHandler::Read(|args| {
+        args.raise_required_release(ReleaseVersion::V0_6);
+        let key = args.next_key()?;
+        args.read(|view| {
+            let keyspace = view.stored_keyspace();
+            let present = keyspace.get(&key).map(StoredKeyValue::revision).unwrap_or_default();
+            let revisions = [present, keyspace.known_revision(&key), keyspace.last_revision(&key)];
+            Ok(RedisReply::List(revisions.into_iter().map(|it| RedisReply::Integer(it.0.cast_signed())).collect()))
+        })
+    }),
+    ..SET_CHECKPOINT
+};
+
 /// The sort keys from `from` up to but without `to`, except for `spared`.
 #[derive(Clone, Debug, Default)]
 pub struct SortKeyRange {
@@ -399,6 +417,12 @@ impl RedisCall {
 
     pub fn bytes_of_key(key: &Key) -> Self {
         Self::of_following(&BYTES, key.db(), vec![name_of(key)])
+    }
+
+    /// Returns the call that reads a key's revision, that of its last known write, and the highest that it may have
+    /// had. They differ only for a missing key, and 0 stands for none.
+    pub fn revisions_of_key(key: &Key) -> Self {
+        Self::of_following(&REVISIONS, key.db(), vec![name_of(key)])
     }
 
     /// Returns the call that counts the bytes with a prefix, in the shard with this slot.

@@ -15,14 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use steadfast_backup::lines::import::{ImportContent, ImportExpiry, ImportLine, ImportRecord};
 use steadfast_backup::lines::items::ImportItems;
-use steadfast_client::api::bulk::{End, ImportAnswer, ImportPart, NDJSON};
+use steadfast_client::api::bulk::{End, ImportAnswer, ImportPart, NDJSON, ResentImportAnswer};
 use steadfast_client::api::header;
 use steadfast_client::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::types::{Database, Key, KeyError, NodeId, Slot};
@@ -190,7 +190,11 @@ pub(super) async fn run_import(
             if staging_id.is_some() && repeat::asks_for_revisions(&head.headers) {
                 revisions = Some(Box::pin(repeat::read_revisions(node, params.timeout)).await);
             }
-            let mut response = json_response(StatusCode::OK, &import.done);
+            let answer = ResentImportAnswer { answer: import.done, doubts: import.guard.doubts() };
+            let mut response = json_response(StatusCode::OK, &answer);
+            if let Some(why) = import.guard.why_unrecorded() {
+                response.headers_mut().insert(header::IMPORT_UNRECORDED, HeaderValue::from_static(why));
+            }
             if let Some(revisions) = revisions {
                 response.headers_mut().insert(header::IMPORT_SINCE, revisions);
             }
@@ -421,7 +425,7 @@ impl ImportJob<'_> {
         let deadline = Instant::now() + self.params.timeout;
         let (node, if_absent) = (self.node, self.params.if_absent);
         let guard = self.guard.clone();
-        let is_each_alone = if_absent || !matches!(guard, RepeatGuard::None);
+        let is_each_alone = if_absent || guard.is_active();
         let groups = group_by_shard(node, window.puts.into_values(), is_each_alone);
         let writer = ImportWriter { node, if_absent, staging_id: self.staging_id, guard: &guard, deadline };
         let writes: FuturesUnordered<_> = groups.into_iter().map(|it| store_group(writer, it, &part_of)).collect();
@@ -487,9 +491,11 @@ impl ImportJob<'_> {
              and none after them is",
             problem.detail
         );
+        let is_recorded = self.guard.has_records() && self.guard.why_unrecorded().is_none();
+        let remedy = if is_recorded { "send the same Idempotency-Key" } else { "add if_absent=true" };
         let hint = format!(
             "resume from line {first} with first_line={first}; this overwrites newer writes to \
-             those keys unless you add if_absent=true, or both requests have the same Idempotency-Key"
+             those keys unless you {remedy}"
         );
         let title = "The import may be partly applied";
         let unknown = ErrorCode::OutcomeUnknown.with_title(title, detail, hint);

@@ -2,17 +2,25 @@
 //!
 //! With an idempotency key, each stored key gets a record. That is exact, but the records take memory and expire. So
 //! `steadfast import`, which may be large and be resumed days later, notes the shards' revisions before each request
-//! instead. A key with a higher revision was written by that request or after it began.
+//! instead. A key with a higher revision was written by that request or after it began. Revisions cannot serve an
+//! idempotency key too: programs send one key with all requests of a job, whose later imports must replace keys.
+//!
+//! Neither guard makes an import fail. Where one falls short, the response says so.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
+use steadfast_client::api::bulk::ImportDoubts;
 use steadfast_client::api::header;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::Feature;
-use steadfast_codec::types::{Database, Key, Revision, Slot};
+use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::Node;
 use steadfast_service::modifiers::IdempotencyKey;
@@ -25,10 +33,15 @@ use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 
 /// How long a shard may take to tell its revision: longer than a failover. An import may not need one that is down.
 const REVISION_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Most names in each list of doubts: more than a request of `steadfast import` has keys.
+const DOUBTED_KEYS_MAX: usize = 10_000;
+const DOUBTED_KEY_BYTES_MAX: usize = 1 << 10;
 
 #[derive(Clone, Debug)]
 pub(super) enum RepeatGuard {
     None,
+    /// The request has an idempotency key that cannot be heeded, for this reason.
+    Unrecorded(&'static str),
     Records(LineRecords),
     Since(ShardRevisions),
 }
@@ -39,32 +52,66 @@ pub(super) struct LineRecords {
     request_key: IdempotencyKey,
     /// A hash of the lines of each key that is being stored.
     hashes: BTreeMap<Key, u64>,
+    /// Whether a key was stored without a record, for lack of room.
+    has_gaps: Arc<AtomicBool>,
 }
 
-/// The revision of each range of slots, by its first slot.
 #[derive(Clone, Debug)]
-pub(super) struct ShardRevisions(BTreeMap<u16, u64>);
+pub(super) struct ShardRevisions {
+    /// The revision of each range of slots, by its first slot. `None`: its shard did not answer.
+    by_slot: BTreeMap<u16, Option<u64>>,
+    doubts: Arc<Mutex<ImportDoubts>>,
+}
+
+/// What a shard knows of a key. 0 stands for none.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyRevisions {
+    pub(super) present: u64,
+    /// That of its last known write, even if the key is gone. A miss lease counts as a write.
+    pub(super) known: u64,
+    /// The highest that it may have had: a shard remembers only some thousand removed keys by name.
+    pub(super) bound: u64,
+}
 
 impl RepeatGuard {
     pub(super) fn of_request(node: &Node, headers: &HeaderMap, if_absent: bool) -> Result<Self, Box<Problem>> {
-        // Both rely on one write that replaces a key.
-        if !node.cluster_has(Feature::StagedImports) {
-            return Ok(Self::None);
-        }
-        if let Some(key) = parse_idempotency_key(headers, None)? {
+        // Both guards rely on one write that replaces a key.
+        let can_guard = node.cluster_has(Feature::StagedImports);
+        // Release 0.5 takes an import with any such header.
+        let Ok(key) = parse_idempotency_key(headers, None) else { return Ok(Self::Unrecorded("bad-key")) };
+        if let Some(key) = key {
+            if !can_guard {
+                return Ok(Self::Unrecorded("upgrade"));
+            }
             let key = node
                 .callers_idempotency_key(&key)
                 .map_err(|error| request_error_to_problem(&error, RequestKind::Write, &node.status().cluster()))?;
             let request_key = key.for_part(&[u8::from(if_absent)]);
-            return Ok(Self::Records(LineRecords { request_key, hashes: BTreeMap::new() }));
+            return Ok(Self::Records(LineRecords { request_key, hashes: BTreeMap::new(), has_gaps: Arc::default() }));
         }
-        let Some(since) = headers.get(header::IMPORT_SINCE).filter(|_| !if_absent && !asks_for_revisions(headers))
-        else {
-            return Ok(Self::None);
-        };
-        serde_json::from_slice(since.as_bytes()).map(|it| Self::Since(ShardRevisions(it))).map_err(|error| {
+        let is_resent = can_guard && !if_absent && !asks_for_revisions(headers);
+        let Some(since) = headers.get(header::IMPORT_SINCE).filter(|_| is_resent) else { return Ok(Self::None) };
+        let by_slot = serde_json::from_slice(since.as_bytes()).map_err(|error| {
             ErrorCode::BadParameter.with_detail(format!("the header {} is malformed: {error}", header::IMPORT_SINCE))
-        })
+        })?;
+        Ok(Self::Since(ShardRevisions { by_slot, doubts: Arc::default() }))
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        matches!(self, Self::Records(_) | Self::Since(_))
+    }
+
+    /// Returns the value of [`header::IMPORT_UNRECORDED`], if the response needs it.
+    pub(super) fn why_unrecorded(&self) -> Option<&'static str> {
+        match self {
+            Self::Unrecorded(why) => Some(*why),
+            Self::Records(records) => records.has_gaps.load(Relaxed).then_some("no-room"),
+            Self::None | Self::Since(_) => None,
+        }
+    }
+
+    pub(super) fn doubts(&self) -> Option<ImportDoubts> {
+        if let Self::Since(revisions) = self { Some(revisions.doubts.lock().clone()) } else { None }
     }
 
     pub(super) fn has_records(&self) -> bool {
@@ -100,20 +147,47 @@ impl LineRecords {
         let hash = self.hashes.get(key).expect("each line is added before it is stored");
         self.request_key.for_part(&[&hash.to_be_bytes()[..], key.sort_key()].concat())
     }
+
+    pub(super) fn note_gap(&self) {
+        self.has_gaps.store(true, Relaxed);
+    }
 }
 
 impl ShardRevisions {
-    pub(super) fn of_key(&self, key: &Key) -> Revision {
-        let range = self.0.range(..=Slot::for_key(key).number()).next_back();
-        Revision(range.map_or(u64::MAX, |(_, revision)| *revision))
+    /// Returns whether a resent line may replace `key`, and notes a doubt about that.
+    ///
+    /// In doubt, a present key stays and a missing one is stored: the user can correct either with one command.
+    pub(super) fn may_replace(&self, key: &Key, KeyRevisions { present, known, bound }: KeyRevisions) -> bool {
+        let since = self.by_slot.range(..=Slot::for_key(key).number()).next_back().and_then(|(_, it)| *it);
+        let (may_replace, is_in_doubt) = match since {
+            Some(since) if 0 < present => (present <= since, false),
+            // What has come and gone may have been a miss lease.
+            Some(since) => (known <= since, since < bound),
+            None if 0 < present => (false, true),
+            None => (true, 0 < bound),
+        };
+        if is_in_doubt {
+            let mut doubts = self.doubts.lock();
+            let names = if may_replace { &mut doubts.stored } else { &mut doubts.kept };
+            if names.len() < DOUBTED_KEYS_MAX {
+                names.push(describe_key(key));
+            }
+        }
+        may_replace
     }
+}
+
+fn describe_key(key: &Key) -> String {
+    let bytes = key.as_bytes();
+    let name = String::from_utf8_lossy(&bytes[..bytes.len().min(DOUBTED_KEY_BYTES_MAX)]);
+    if key.db() == Database::ZERO { name.into_owned() } else { format!("{name} (db {})", key.db()) }
 }
 
 pub(super) fn asks_for_revisions(headers: &HeaderMap) -> bool {
     headers.get(header::IMPORT_SINCE).is_some_and(|value| value.as_bytes() == b"now")
 }
 
-/// Returns the present [`ShardRevisions`] as the value of a header. A shard that does not answer protects no key.
+/// Returns the present [`ShardRevisions`] as the value of a header.
 pub(super) async fn read_revisions(node: &Node, timeout: Duration) -> HeaderValue {
     let (node, deadline) = (node.with_full_rights(), Instant::now() + REVISION_WAIT_MAX.min(timeout / 2));
     let mut reads = Vec::new();
@@ -132,8 +206,8 @@ fn first_slots_of_ranges(node: &Node) -> Vec<Slot> {
     slots
 }
 
-async fn read_revision(node: &Node, slot: Slot, deadline: Instant) -> (u16, u64) {
+async fn read_revision(node: &Node, slot: Slot, deadline: Instant) -> (u16, Option<u64>) {
     let mut calls = vec![RedisCall::bytes_of_prefix(slot, Database::ZERO, b"")];
     let read = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await;
-    (slot.number(), read.map_or(u64::MAX, |response| response.header.applied.0))
+    (slot.number(), read.ok().map(|response| response.header.applied.0))
 }

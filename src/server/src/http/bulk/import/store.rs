@@ -12,19 +12,20 @@ use steadfast_backup::lines::items::{COMMAND_ARGS_MAX, COMMAND_BYTES_MAX, Import
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::Feature;
 use steadfast_codec::types::{Key, LogTime, Revision, TtlMs, Value};
-use steadfast_raft::node::api::{RequestError, RequestRefusal, ShardResponse};
+use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_service::Node;
 use steadfast_service::modifiers::WriteModifiers;
 use steadfast_state::commands::following::staging::{STAGING_TTL, staging_key};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::AccessDenied;
 use tokio::time::{Instant, sleep};
 
-use super::repeat::RepeatGuard;
+use super::repeat::{KeyRevisions, RepeatGuard, ShardRevisions};
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 
 /// Back-off when a node is overloaded.
@@ -285,46 +286,65 @@ impl ImportWriter<'_> {
         step: usize,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
         match self.guard {
-            RepeatGuard::None => self.write(request).await,
+            RepeatGuard::None | RepeatGuard::Unrecorded(_) => self.write(request).await,
             RepeatGuard::Records(records) => {
                 let modifiers =
                     WriteModifiers { idempotency_key: Some(records.key_for(key)), ..WriteModifiers::default() };
                 let node = self.node.with_modifiers(modifiers).for_batch_item(step);
-                Box::pin(ImportWriter { node: &node, ..self }.write(request)).await
+                let recorded = Box::pin(ImportWriter { node: &node, ..self }.write(request.clone())).await;
+                let no_room = RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::TableFull));
+                if recorded.as_ref().err() != Some(&no_room) {
+                    return recorded;
+                }
+                records.note_gap();
+                Box::pin(self.write(request)).await
             }
-            RepeatGuard::Since(revisions) => {
-                Box::pin(self.write_unless_newer(key, request, revisions.of_key(key))).await
-            }
+            RepeatGuard::Since(since) => Box::pin(self.write_unless_newer(key, request, since)).await,
         }
     }
 
-    /// Sends a write whose condition fails if `key` has been written since its shard had the revision `since`.
+    /// Sends a write whose condition fails if `key` has been written since its shard had the revision in `since`.
     async fn write_unless_newer(
         self,
         key: &Key,
         mut request: WriteRequest,
-        since: Revision,
+        since: &ShardRevisions,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        // The caller may lack the right to read. The write is sent in any case, and is checked as the caller's.
-        let reader = self.node.with_full_rights();
         loop {
-            let read = reader.keys().read_unchanged_condition(key.clone(), self.deadline).await?;
-            let Predicate::Unchanged { revision, .. } = read.predicate else { unreachable!("its name says so") };
-            let is_older = Revision(0) < revision && revision <= since;
-            let predicate = match (request.batch_options().is_some(), is_older) {
-                (true, true) => Predicate::Unchanged { revision, since: None },
-                (true, false) => Predicate::Unchanged { revision: Revision(0), since: None },
-                (false, true) => Predicate::RevisionIs(revision),
-                (false, false) => Predicate::Absent,
+            let revisions = self.read_revisions(key).await?;
+            let may_replace = since.may_replace(key, revisions);
+            // The write is sent in any case, to be checked as the caller's. No key has the highest revision.
+            let revision = Revision(if may_replace { revisions.present } else { u64::MAX });
+            let predicate = if request.batch_options().is_some() {
+                Predicate::Unchanged { revision, since: None }
+            } else if revision == Revision(0) {
+                Predicate::Absent
+            } else {
+                Predicate::RevisionIs(revision)
             };
             request.conditions.clear();
             request.conditions.push(Condition { key: key.clone(), predicate });
             let response = self.write(request.clone()).await?;
-            // The older key may have expired just now.
+            // An older key may have expired just now.
+            let is_older = may_replace && 0 < revisions.present;
             if !is_older || !matches!(response.body, WriteResult::ConditionFailed { .. }) {
                 return Ok(response);
             }
         }
+    }
+
+    async fn read_revisions(self, key: &Key) -> Result<KeyRevisions, RequestError> {
+        // The caller may lack the right to read.
+        let (reader, mut calls) = (self.node.with_full_rights(), vec![RedisCall::revisions_of_key(key)]);
+        let read = reader.keys().run_calls(&mut calls, ReadConsistency::Linearizable, self.deadline).await?;
+        if let [RedisReply::List(numbers)] = &read.body[..]
+            && let [RedisReply::Integer(present), RedisReply::Integer(known), RedisReply::Integer(bound)] = &numbers[..]
+        {
+            let [present, known, bound] = [present, known, bound].map(|it| it.cast_unsigned());
+            return Ok(KeyRevisions { present, known, bound });
+        }
+        // Such a key is stored only if it is missing, and is then in doubt.
+        Ok(KeyRevisions { present: 0, known: 0, bound: u64::MAX })
     }
 
     /// Backs off while the node is overloaded, because imports have the lowest priority.
