@@ -336,10 +336,8 @@ fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup()
     assert_eq!(cluster.cluster_view(0).expect("it answers")["auto_shards"], true);
 }
 
-// See Known faults.
 #[test]
-#[should_panic(expected = "retention spares what a restore is fetching from S3")]
-fn known_fault_retention_removes_what_a_restore_is_fetching_from_s3() {
+fn retention_spares_what_a_restore_is_fetching_from_s3() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
     // The command looks beside itself first. This stand-in keeps the files in a directory, and lets a job run in a fetch.
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
