@@ -128,7 +128,14 @@ def s3(bed: Testbed) -> None:
     stream = bed.start(ours, *to_s3, "--key", "wrong")
     await_condition("a first file", lambda: bool(listed("stream")))
     stream.kill()
-    first, stream = listed("stream")[0], bed.start(ours, *to_s3, "--key", "public", "--keep", "2s")
+    # Files stay in S3 for another hour, so only those with old names can go. The later one is the oldest to be kept.
+    suffix = listed("stream")[0].split("_")[1]
+    first, second = (f"2020010{day}T000000.000Z-{day:016x}_{suffix}" for day in (1, 2))
+    for name in first, second:
+        put = ["steadfast-storage", "put", f"s3://bucket/stream/{name}"]
+        with (bed.folder / "public").open("rb") as content:
+            subprocess.run(put, env=bed.environment, stdin=content, check=True)
+    stream = bed.start(ours, *to_s3, "--key", "public", "--keep", "2s")
     await_condition("a backup with the new key", lambda: "stored" in stream.log.read_text())
     assert stream.log.read_text().startswith("stored a backup")
     bed.expect(ours, ["backup", "--to", "s3://missing"], 1, "answers NoSuchBucket")

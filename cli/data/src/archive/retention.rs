@@ -1,7 +1,8 @@
 //! What `--keep` removes. Jobs may share a place: each removes only what no other keeps, and nothing of another cluster,
 //! since a new cluster may lack what those files hold. For the same reason, a backup stays while all later ones are less
 //! than half as large, as after a flush. So all that stay that way are together less than twice as large as the first.
-//! What a restore is reading stays until the next time.
+//! What a restore is reading stays until the next time. S3 has no locks, and a restore may have no right to write
+//! there, so its files stay for a while after the last restore within `--keep` can have begun to fetch them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,11 +11,13 @@ use steadfast_client::api::jobs::{JobKind, JobView};
 use steadfast_state::entry::jobs::RUNS_MAX;
 
 use super::name::ArchivedName;
-use super::{Archive, chain};
+use super::{Archive, chain, is_in_s3};
 use crate::environment::say;
 
 /// Each file of a stream continues the one before it, so later ones than this say nothing of what is needed.
 const LOOKAHEAD_MS: u64 = 3_600_000;
+/// How long a file stays in S3 after the last instant that needs it has left the retention.
+const FETCH_MS_MAX: u64 = 3_600_000;
 
 impl Archive {
     /// Removes the files that no instant of the `keep_ms` before the file `last` needs: those of streams if it is one of
@@ -27,7 +30,8 @@ impl Archive {
         keep_ms: u64,
         others: &[OtherJob],
     ) -> io::Result<BTreeSet<u64>> {
-        let oldest_ms = last.at_ms.saturating_sub(keep_ms);
+        let judged_at_ms = last.at_ms.saturating_sub(if is_in_s3(self.place()) { FETCH_MS_MAX } else { 0 });
+        let oldest_ms = judged_at_ms.saturating_sub(keep_ms);
         let mut own = self.list(0..=oldest_ms.saturating_add(LOOKAHEAD_MS).min(last.at_ms))?;
         own.retain(|(it, _)| it.cluster == last.cluster && it.mark.is_some() == last.mark.is_some());
         let names = Vec::from_iter(own.iter().map(|(name, _)| *name));
@@ -46,7 +50,11 @@ impl Archive {
             unneeded.retain(|file| *file != backup && file.base().is_none_or(|base| !marks.contains(&base)));
         }
         unneeded.retain(|file| {
-            others.iter().find(|job| job.keeps(file.at_ms, last.at_ms)).map(|job| keepers.insert(job.view.id)).is_none()
+            others
+                .iter()
+                .find(|job| job.keeps(file.at_ms, judged_at_ms))
+                .map(|job| keepers.insert(job.view.id))
+                .is_none()
         });
         self.remove(&unneeded).map(|()| keepers)
     }
