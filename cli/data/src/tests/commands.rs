@@ -132,10 +132,8 @@ fn a_restore_counts_what_the_cluster_will_borrow_under_the_backups_policy() {
     });
 }
 
-// See Known faults.
 #[test]
-#[should_panic(expected = "a switch copies no keys while neither cluster takes writes")]
-fn known_fault_a_switch_whose_mark_is_dropped_copies_all_keys_while_closed() {
+fn a_switch_keeps_its_mark_and_so_copies_no_keys_while_closed() {
     let (is_closed, copied_bytes) = (Cell::new(false), Cell::new(0));
     with_two_clusters(NodeTuning::default(), async |clusters| {
         let source = clusters[0].2;
@@ -158,4 +156,32 @@ fn known_fault_a_switch_whose_mark_is_dropped_copies_all_keys_while_closed() {
         Box::pin(run_line(clusters, &format!("{line} --cut-over"), before_step)).await.unwrap();
     });
     assert!(copied_bytes.get() < VALUE_BYTES, "a switch copies no keys while neither cluster takes writes");
+}
+
+#[test]
+fn a_switch_whose_mark_is_dropped_after_catching_up_copies_the_keys_before_it_closes() {
+    let (has_caught_up, is_dropped, is_closed) = (Cell::new(false), Cell::new(false), Cell::new(false));
+    let copied_bytes = Cell::new(0);
+    with_two_clusters(NodeTuning::default(), async |clusters| {
+        let source = clusters[0].2;
+        fill(source).await;
+        let line = "--quiet --endpoint http://m1:7301 stream --to http://m2:7301";
+        let stream = Box::pin(run_line(clusters, line, async |_: &str, _: &FollowRequest| {}));
+        timeout(Duration::from_secs(10), stream).await.unwrap_err();
+        let before_step = async |host: &str, step: &FollowRequest| {
+            if host == "m1" && has_caught_up.get() && !is_dropped.replace(true) {
+                for _ in 0..8 {
+                    post(source, "/v1/backup/changes", json!({ "previous": null, "is_whole": true })).await;
+                }
+            }
+            has_caught_up.set(has_caught_up.get() || matches!(step, FollowRequest::Report(_)));
+            if matches!(step, FollowRequest::HandOver(_) | FollowRequest::End(_) | FollowRequest::EndAt { .. }) {
+                is_closed.set(host == "m1");
+            } else if host == "m2" && is_closed.get() {
+                copied_bytes.set(copied_bytes.get() + step.to_message().len());
+            }
+        };
+        Box::pin(run_line(clusters, &format!("{line} --cut-over"), before_step)).await.unwrap();
+    });
+    assert!(is_dropped.get() && copied_bytes.get() < VALUE_BYTES, "{} bytes while closed", copied_bytes.get());
 }
