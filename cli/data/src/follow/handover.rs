@@ -3,6 +3,7 @@
 //! ```text
 //!   source                               standby
 //!                                        catches up                        the source takes writes
+//!   holds the standby's mark
 //!   gets a marker, is closed,
 //!   and gets an ending checkpoint                                          neither takes writes
 //!                                        takes the last mark,
@@ -23,13 +24,13 @@ use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_client::api::units::duration_to_ms;
 use steadfast_service::admin::follow::FollowRequest;
-use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::replayer::{Ending, Replayer};
-use super::standby::{ClusterPair, QUICK_MARK, StandbyError, apply_next_mark, apply_staged, name_standby};
+use super::standby::{ClusterPair, QUICK_MARK, StandbyError, apply_next_mark, apply_staged, name_standby, position_of};
 use crate::environment::{random_number, say, wall_ms};
 use crate::jobs::JobReporter;
 use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
@@ -41,6 +42,8 @@ const MARKER_PREFIX: &str = "handed over to ";
 const CATCH_UP_MARKS_MAX: usize = 10;
 /// After so many slow copies of whole shards, the last mark would be one too.
 const SLOW_COPIES_MAX: usize = 2;
+/// How often the standby may catch up, only for the source to have dropped its mark by then.
+const HOLD_ATTEMPTS_MAX: usize = 3;
 /// A running stream brings a mark at least every 30 s.
 const MARK_WAIT_MAX: Duration = Duration::from_secs(40);
 
@@ -88,7 +91,7 @@ impl Handover {
                 // A source that is closed and has no checkpoint gives no marks.
                 let is_closed = has_begun && self.pair.source.warnings().await?.iter().any(|it| it.code == "following");
                 if !is_closed {
-                    self.catch_up(seen, quiet).await?;
+                    self.hold_latest_mark(seen, quiet).await?;
                 }
                 let closed_at = Instant::now();
                 let earlier = is_closed.then_some(marker);
@@ -127,6 +130,20 @@ impl Handover {
 
     async fn read_source(&self) -> Result<(Option<Checkpoint>, Bytes), LoadError> {
         Ok((self.source.checkpoint().await?, self.source.read_checkpoint(PROMOTION_CHECKPOINT).await?.stored))
+    }
+
+    /// Lets the standby catch up, and has the source keep its mark, so that the last file has only changes.
+    async fn hold_latest_mark(&self, mut seen: Checkpoint, quiet: bool) -> Result<(), CliError> {
+        for attempt in 0..HOLD_ATTEMPTS_MAX {
+            Box::pin(self.catch_up(seen, quiet || 0 < attempt)).await?;
+            let latest = self.standby.checkpoint().await?.filter(|it| it.is_standby_of(&self.pair.source_id));
+            seen = latest.ok_or(LoadError::Superseded)?;
+            let Some(mark) = position_of(&seen).mark else { continue };
+            if self.source.ask(&FollowRequest::HoldMark(mark)).await? == RedisReply::Integer(1) {
+                return Ok(());
+            }
+        }
+        Err(marks_are_dropped())
     }
 
     /// Brings the standby so near that the last mark is quick.

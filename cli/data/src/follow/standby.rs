@@ -256,7 +256,7 @@ pub(super) async fn apply_next_mark(source: &Client, replayer: &mut Replayer) ->
     Ok(checked.summary)
 }
 
-fn position_of(checkpoint: &Checkpoint) -> StandbyPosition {
+pub(super) fn position_of(checkpoint: &Checkpoint) -> StandbyPosition {
     if let Position::Standby(position) = &checkpoint.position { position.clone() } else { StandbyPosition::default() }
 }
 

@@ -11,12 +11,16 @@
 //! Each request may be repeated. The checkpoint alone keeps a second replicator out. A restore sends its
 //! [batches](super::load) the same way.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use steadfast_backup::checkpoint::Checkpoint;
 pub use steadfast_cluster::status::reports::NodeMemoryParts;
-use steadfast_codec::types::{LogTime, Revision};
+use steadfast_codec::types::{LogTime, Revision, ShardId};
 use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, Feature, LIST32, layout};
+use steadfast_io::transport::call::{RawBody, Repeated};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_state::commands::validate_call_within;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -26,10 +30,11 @@ use steadfast_state::failure::Failure;
 use steadfast_state::keyspace::checkpoints::{MAIN_CHECKPOINT, PROMOTION_CHECKPOINT};
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::recovery::revision_floor;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::AdminHandle;
 use super::restore::{ClusterSettings, RestoreError, check_has_cordons};
+use crate::keys::views::{VIEW, ViewRequest};
 
 const ENDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
 
@@ -62,7 +67,7 @@ pub enum FollowRequest {
         checkpoint: Bytes,
         settings: ClusterSettings,
     },
-    /// The reply has the release that all nodes run. Since 0.6, as are the next three.
+    /// The reply has the release that all nodes run. Since 0.6, as are the next four.
     Release,
     /// Closes the cluster to clients' writes, unless the request is late: the checkpoint of promotions is no longer this.
     HandOver(Bytes),
@@ -73,6 +78,8 @@ pub enum FollowRequest {
     },
     /// The reply has the [`NodeMemoryParts`] of each node that has a limit.
     Memory,
+    /// Has the nodes keep a mark for a switch. The reply is 1 if each shard has a replica that still has it, or else 0.
+    HoldMark(u64),
 }
 
 layout!(enum FollowRequest, "request of a replicator" {
@@ -90,6 +97,7 @@ layout!(enum FollowRequest, "request of a replicator" {
     12 => HandOver(marker),
     13 => EndAt { checkpoint, revision },
     14 => Memory,
+    15 => HoldMark(mark),
 });
 
 impl FollowRequest {
@@ -159,6 +167,9 @@ impl<'a> AdminHandle<'a> {
                 FollowRequest::Memory => {
                     return Ok(RedisReply::Bytes(self.inner.monitor.memory_parts_of_nodes().to_bytes()));
                 }
+                FollowRequest::HoldMark(mark) => {
+                    return Ok(RedisReply::Integer(Box::pin(self.hold_mark(mark, deadline)).await?.into()));
+                }
                 FollowRequest::HandOver(marker) => Box::pin(self.hand_over(marker, deadline)).await?,
             }
             Ok(RedisReply::Done)
@@ -197,6 +208,24 @@ impl<'a> AdminHandle<'a> {
         self.raise_revisions(Revision(0), deadline).await?;
         self.node.settings().wait_for_map_propagation(deadline).await;
         Ok(())
+    }
+
+    async fn hold_mark(self, mark: u64, deadline: Instant) -> Result<bool, RequestError> {
+        self.node.require(Feature::Handovers, deadline).await?;
+        let table = self.node.settings().routing_table_linearizable(deadline).await?;
+        let data_shards = table.cluster_map().shards().values().filter(|shard| !shard.slots.is_empty());
+        let mut lacking: BTreeSet<ShardId> = data_shards.map(|shard| shard.group.shard).collect();
+        let mut answers = self.inner.ctx.transport().call_all(VIEW, &ViewRequest::HoldMark(mark));
+        let mut held = self.inner.replicas.marks.hold(mark);
+        loop {
+            lacking.retain(|shard| !held.contains(shard));
+            if lacking.is_empty() {
+                return Ok(true);
+            }
+            let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await else { return Ok(false) };
+            let shards = answer.ok().and_then(|RawBody(body)| Repeated::<ShardId>::from_bytes(body).ok());
+            held = shards.map(|it| it.0).unwrap_or_default();
+        }
     }
 
     async fn hand_over(self, marker: Bytes, deadline: Instant) -> Result<(), RequestError> {
@@ -362,4 +391,14 @@ impl<'a> AdminHandle<'a> {
 /// Returns the number that a replicator's writes name.
 fn following_number(map: &ClusterMap) -> Result<u64, RequestError> {
     Some(map.restore_cordon()).filter(|cordon| cordon.is_following()).map(|cordon| cordon.number).ok_or(ENDED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_request_to_hold_a_mark_keeps_its_bytes() {
+        assert_eq!(FollowRequest::HoldMark(7).to_bytes()[..], [15, 0, 0, 0, 0, 0, 0, 0, 7]);
+    }
 }

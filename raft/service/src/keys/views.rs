@@ -14,6 +14,7 @@
 //!                            | 7 read a shard  view u64 | page u64
 //!                            | 8 open a mark   mark | may be whole u8                since 0.4
 //!                            | 9 renew the marks                                      since 0.6
+//!                            | 10 hold a mark  id u64; the answer lists its shards    since 0.6
 //!   answer    to open   option (view u64 | type u8 | option expires in ms u64)
 //!             to read   option next u64 | words: list32 of bytes32 | option list32 of ends u64
 //!             to 4      header | guarantee | view u64 | first page
@@ -34,7 +35,7 @@ use steadfast_backup::checkpoint::shows_partial_copy;
 use steadfast_backup::format::{BackedUpShard, FileMark};
 use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, Revision, ShardId, Slot, TtlMs};
 use steadfast_codec::{Decode, Encode, Feature, LIST32, layout, limits};
-use steadfast_io::transport::call::{PeerCall, PeerCallError, RawBody};
+use steadfast_io::transport::call::{PeerCall, PeerCallError, RawBody, Repeated};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use steadfast_io::transport::link::PeerResponseError;
 use steadfast_raft::node::api::{
@@ -189,6 +190,7 @@ pub(crate) enum ViewRequest {
     },
     /// Says that a stream is still copying, and so needs its mark.
     RenewMarks,
+    HoldMark(u64),
 }
 
 /// A whole shard as of a backup's instant, read in compressed pages from its leader.
@@ -232,6 +234,7 @@ layout!(enum ViewRequest, "request for a view" {
     7 => ReadShard { view, page },
     8 => OpenMark { mark, may_be_whole },
     9 => RenewMarks,
+    10 => HoldMark(mark),
 });
 layout!(
     struct ReplyPage {
@@ -589,6 +592,7 @@ impl ViewStore {
                 let (summary, pages) = found.ok_or_else(|| self.gone_refusal())?;
                 Ok(self.open_shard(summary, pages)?.to_bytes())
             }
+            ViewRequest::HoldMark(mark) => Ok(Repeated(self.replicas.marks.hold(mark)).to_bytes()),
             ViewRequest::RenewMarks => {
                 self.replicas.marks.renew();
                 Ok(Bytes::new())
@@ -788,7 +792,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_renewal_of_marks_keeps_its_bytes() {
+    fn requests_about_marks_keep_their_bytes() {
         assert_eq!(ViewRequest::RenewMarks.to_bytes()[..], [9]);
+        assert_eq!(ViewRequest::HoldMark(7).to_bytes()[..], [10, 0, 0, 0, 0, 0, 0, 0, 7]);
     }
 }

@@ -10,7 +10,8 @@
 //!
 //! Every replica keeps this, so a stream goes on after a failover, and the node rather than the replica, so that it goes
 //! on after a split. A mark is given up when its reader has gone past it, has been silent for long, or costs memory that
-//! writes need. The reader then gets the shard's keys whole.
+//! writes need. The reader then gets the shard's keys whole. A planned switch cannot afford that, so it
+//! [holds](KeptMarks::hold) its standby's marks before it closes the cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -37,6 +38,8 @@ const MARKS_PER_SHARD_MAX: usize = 8;
 const AGE_MAX: Duration = Duration::from_secs(600);
 /// How long a mark may keep a state that slows writes down, or more notes than there is memory left for writes.
 const AGE_MAX_IF_SHORT: Duration = Duration::from_secs(20);
+/// How long a switch may hold a mark. It closes the cluster at once, and from then on the mark does not grow.
+const HOLD_MAX: Duration = Duration::from_secs(60);
 /// The written keys since a mark may retain this much more than the shard holds, which is what a state would retain.
 const EXTRA_BYTES_MAX: u64 = 8 << 20;
 
@@ -56,6 +59,8 @@ pub struct KeptMark {
     kept_at: Instant,
     /// When the mark was set, or a stream last said that it is still copying.
     wanted_at: Instant,
+    /// When a switch has held this mark, or one that it continues.
+    held_at: Option<Instant>,
     /// The process's resident size when the mark was set.
     resident_bytes: u64,
 }
@@ -168,6 +173,7 @@ impl KeptMarks {
         state: &ShardStateMachine,
     ) -> (Vec<KeptMark>, Vec<MarkContent>) {
         let mut kept = self.0.lock();
+        let held_at = kept.iter().filter(|it| Some(it.mark.id) == mark.previous).find_map(|it| it.held_at);
         let useless = take_useless(&mut kept, shard, mark);
         let token = Arc::<AtomicU64>::default();
         let capacity = journal.as_ref().map_or(0, |it| it.written.len());
@@ -201,6 +207,7 @@ impl KeptMarks {
             _view_marker: state.view_marker(),
             kept_at: Instant::now(),
             wanted_at: Instant::now(),
+            held_at,
             resident_bytes,
         });
         useless
@@ -237,6 +244,16 @@ impl KeptMarks {
         self.0.lock().iter_mut().for_each(|it| it.wanted_at = Instant::now());
     }
 
+    /// Keeps a mark and those that continue it, whatever they cost, until their reader has gone past them or
+    /// `HOLD_MAX` is over. Returns the shards of which this node has the mark.
+    pub fn hold(&self, mark: u64) -> Vec<ShardId> {
+        let mut kept = self.0.lock();
+        for held in kept.iter_mut().filter(|it| it.mark.id == mark || it.mark.previous == Some(mark)) {
+            held.held_at = Some(Instant::now());
+        }
+        kept.iter().filter(|it| it.mark.id == mark).map(|it| it.shard).collect()
+    }
+
     pub fn time_since_last(&self) -> Option<Duration> {
         self.0.lock().last().map(|it| it.kept_at.elapsed())
     }
@@ -257,7 +274,7 @@ impl KeptMarks {
             let is_costly = are_states_costly && has_state || !headroom.has_room_for(it.noted_bytes().max(1));
             let is_old =
                 if is_costly { AGE_MAX_IF_SHORT < it.kept_at.elapsed() } else { AGE_MAX < it.wanted_at.elapsed() };
-            is_old || Some(it.resident_bytes) <= blamed
+            !it.is_held() && (is_old || Some(it.resident_bytes) <= blamed)
         };
         let expired = kept.extract_if(.., is_expired).collect();
         // A reader that is still copying has a view of its own.
@@ -273,13 +290,17 @@ fn take_useless(kept: &mut Vec<KeptMark>, shard: ShardId, mark: Mark) -> (Vec<Ke
     let was_lost = |it: &KeptMark| it.shard == shard && it.mark.previous.is_some() && it.mark.previous == mark.previous;
     let mut useless: Vec<_> = kept.extract_if(.., |it| Some(it.mark.id) == passed || was_lost(it)).collect();
     if MARKS_PER_SHARD_MAX <= kept.iter().filter(|it| it.shard == shard).count() {
-        useless.extend(kept.extract_if(.., |it| it.shard == shard).next());
+        useless.extend(kept.extract_if(.., |it| it.shard == shard && !it.is_held()).next());
     }
     let stored = kept.iter_mut().filter(|it| Some(it.mark.id) == mark.previous);
     (useless, stored.filter_map(|it| it.content.take()).collect())
 }
 
 impl KeptMark {
+    fn is_held(&self) -> bool {
+        self.held_at.is_some_and(|at| at.elapsed() < HOLD_MAX)
+    }
+
     fn noted_bytes(&self) -> u64 {
         let open_bytes = if let Continuation::Journal(token) = &self.continuation { token.load(Relaxed) } else { 0 };
         self.written_since.iter().map(|it| it.bytes).sum::<u64>() + open_bytes

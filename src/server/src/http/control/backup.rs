@@ -98,6 +98,7 @@ fn describe_change(step: &FollowRequest) -> Option<String> {
         | FollowRequest::Report(_)
         | FollowRequest::CountKeys
         | FollowRequest::Memory
+        | FollowRequest::HoldMark(_)
         | FollowRequest::Release => return None,
     };
     Some(format!("the cluster {what}"))
