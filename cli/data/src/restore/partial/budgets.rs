@@ -248,24 +248,46 @@ mod tests {
         }
     }
 
-    // See Known faults: only an administrator learns what each shard holds of a namespace.
+    /// A node with two shards, of which the second has all 490 bytes of a namespace.
+    #[derive(Debug)]
+    struct UnevenNamespace;
+
+    impl Transport for UnevenNamespace {
+        fn send(&self, request: Request) -> oneshot::Receiver<Response> {
+            let shard = |id: u32, slots: [u16; 2]| json!({ "id": id, "slots": [slots], "replicas": [1] });
+            let body = match request.url().path() {
+                "/v1/routing" => {
+                    json!({ "map_epoch": 1, "nodes": [], "shards": [shard(1, [0, 8_191]), shard(2, [8_192, 16_383])] })
+                }
+                "/v1/namespaces" => json!({
+                    "namespaces": { "carts": { "prefix": "cart/*", "quota_bytes": 1_000, "policy": "volatile-lru" } },
+                }),
+                _ => json!({
+                    "policy": "noeviction", "memory_bytes": 490,
+                    "keys": 1, "bytes": 490, "hits": 0, "misses": 0, "evicted": 0, "expired": 0,
+                    "namespaces": { "carts": { "hits": 0, "misses": 0, "keys": 1, "bytes": 490, "evicted": 0 } },
+                    "namespace_bytes_by_shard": { "carts": { "1": 0, "2": 490 } },
+                }),
+            };
+            let (sender, response) = oneshot::channel();
+            sender.send(http::Response::new(body.to_string()).into()).unwrap();
+            response
+        }
+    }
+
     #[test]
-    #[should_panic(expected = "a full share is noticed")]
-    fn known_fault_users_restore_overlooks_a_full_share_of_a_quota() {
-        let shard = |id, slots| Shard { id, slots: vec![slots], replicas: vec![1], leader: None, age_ms: None };
-        let namespace = NamespaceView {
-            prefix: "cart/*".to_owned(),
-            quota_bytes: Some(1_000),
-            policy: Some("volatile-lru".to_owned()),
-            default_ttl_ms: None,
-            max_value_bytes: None,
-        };
-        let mut budgets = Budgets::default();
-        // The 490 bytes are all in the shard of the restored key.
-        budgets.add_namespace("carts", &namespace, &[shard(1, (0, 8_191)), shard(2, (8_192, 16_383))], (490, None));
-        let key = Key::new(Database::ZERO, "cart/1".into()).unwrap();
-        budgets.of(&key).for_each(|budget| budget.grown_bytes += 100);
-        assert!(!budgets.excesses().is_empty(), "a full share is noticed");
+    fn a_users_restore_notices_a_full_share_of_a_quota() {
+        steadfast_sim::simulate(7, async {
+            let client = Client::new(&["http://node".to_owned()], None).unwrap();
+            let client = client.with_transport(Arc::new(UnevenNamespace));
+            // These hash tags have the slots 3,300 and 15,495.
+            for (name, fits) in [("cart/{b}", true), ("cart/{a}", false)] {
+                let mut budgets = Budgets::read_for_user(&client).await.unwrap();
+                let key = Key::new(Database::ZERO, name.into()).unwrap();
+                budgets.of(&key).for_each(|budget| budget.grown_bytes += 100);
+                assert_eq!(budgets.excesses().is_empty(), fits, "{name}");
+            }
+        });
     }
 
     #[test]
