@@ -51,6 +51,17 @@ pub struct CacheView {
     pub namespaces: BTreeMap<String, NamespaceStats>,
 }
 
+/// A [`CacheView`] with what a user's restore needs besides.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheViewWithShards {
+    #[serde(flatten)]
+    pub view: CacheView,
+    /// What each of the node's replicas holds of each namespace, by the namespace's name and the shard's id. Since 0.6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub namespace_bytes_by_shard: BTreeMap<String, BTreeMap<u32, u64>>,
+}
+
 /// How keys are ranked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]

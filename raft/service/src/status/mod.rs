@@ -261,6 +261,17 @@ impl<'a> StatusHandle<'a> {
         sums
     }
 
+    /// Returns what each local replica holds of each namespace, by the namespace's name and the shard's number.
+    pub fn namespace_bytes_by_shard(self) -> BTreeMap<String, BTreeMap<u32, u64>> {
+        let mut all = BTreeMap::<String, BTreeMap<u32, u64>>::new();
+        for shard in self.node.local_data_shards() {
+            for (name, counts) in shard.namespace_counts() {
+                all.entry(name).or_default().insert(shard.group().shard.0, counts.bytes);
+            }
+        }
+        all
+    }
+
     /// Returns the totals of a database's keys in the local replicas, whoever leads their shards.
     pub fn local_db_totals(self, db: Database) -> KeyTotals {
         self.node

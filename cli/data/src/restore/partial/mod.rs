@@ -162,9 +162,15 @@ impl<'a> PartialRestore<'a> {
                 }
             }
         }
-        let unchecked = if self.plan.budgets.is_empty() { "for room" } else { "of each shard's part of a quota" };
+        let unchecked = if self.plan.budgets.is_empty() {
+            "a check for room or "
+        } else if self.plan.budgets.has_unknown_shares {
+            "a check of each shard's part of a quota or "
+        } else {
+            ""
+        };
         Ok(format!(
-            "warning: the keys are imported, without a check {unchecked} or a guard against late requests: those take {CONDITION}"
+            "warning: the keys are imported, without {unchecked}a guard against late requests: that takes {CONDITION}"
         ))
     }
 

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use steadfast_client::api::cache::{CacheView, PrefixTotals, PrefixTotalsView, TopKey, TopKeys};
+use steadfast_client::api::cache::{CacheView, CacheViewWithShards, PrefixTotals, PrefixTotalsView, TopKey, TopKeys};
 use steadfast_client::api::cluster::Eviction;
 use steadfast_client::api::key::from_key64;
 use steadfast_client::api::namespace::NamespaceStats;
@@ -43,7 +43,8 @@ pub(in crate::http) async fn handle_cache_stats(app: &HttpSharedState, uri: &Uri
         expired: counts.expired,
         namespaces: namespaces.collect_map(),
     };
-    Ok(json_response(StatusCode::OK, &view))
+    let namespace_bytes_by_shard = node.status().namespace_bytes_by_shard();
+    Ok(json_response(StatusCode::OK, &CacheViewWithShards { view, namespace_bytes_by_shard }))
 }
 
 pub(in crate::http) async fn handle_top_keys(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {
