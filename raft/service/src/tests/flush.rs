@@ -77,43 +77,36 @@ fn write_waits_for_a_flush_whose_coordinator_has_just_died() {
 }
 
 #[test]
-fn flush_that_waits_for_a_shard_holds_up_only_what_may_use_its_database() {
+fn flush_that_waits_for_a_shard_holds_up_no_other() {
     with_hosts(5, |hosts, fabric| async move {
         let keys = fill_and_schedule(&hosts).await;
         let lost = hosts_of(&hosts, shard_of(&hosts, keys[0]))[..2].to_vec();
         let served = keys.into_iter().find(|key| !hosts_of(&hosts, shard_of(&hosts, key)).contains(&lost[0]));
         let key = served.expect("no node has all shards");
-        let node = &hosts[(0..hosts.len()).find(|host| !lost.contains(host)).expect("three are left")].node;
+        let host = &hosts[(0..hosts.len()).find(|host| !lost.contains(host)).expect("three are left")];
         lost.iter().for_each(|host| isolate(&fabric, hosts.len(), *host));
         sleep(2 * DELAY).await;
         let run = async |db: u8, words: &[&str]| {
             let args = words[1..].iter().map(|word| Bytes::from(word.to_string())).collect();
-            let call = node.commands().parse_call(Database::new(db).unwrap(), words[0].as_bytes(), args).unwrap();
+            let call = host.node.commands().parse_call(Database::new(db).unwrap(), words[0].as_bytes(), args).unwrap();
             let (mut calls, deadline) = (vec![call], Instant::now() + PATIENCE);
-            let response = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await;
+            let response = host.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await;
             response.ok().map(|mut response| response.body.remove(0))
         };
-        assert_eq!(run(1, &["SET", key, "v"]).await, Some(RedisReply::Done));
-        assert_eq!(run(1, &["EXISTS", key]).await, Some(RedisReply::Integer(1)));
-        assert_eq!(run(1, &["MOVE", key, "0"]).await, None);
-        assert_eq!(run(0, &["EXISTS", key]).await, None);
-    });
-}
+        assert_eq!(run(1, &["SET", key, "1"]).await, Some(RedisReply::Done));
+        assert_eq!(run(0, &["EXISTS", key]).await, Some(RedisReply::Integer(0)), "a shard with a majority is flushed");
+        assert_eq!(run(1, &["MOVE", key, "0"]).await, Some(RedisReply::Integer(1)));
+        let script = "return redis.call('INCR', KEYS[1])";
+        assert_eq!(run(0, &["EVAL", script, "1", key]).await, Some(RedisReply::Integer(2)));
+        assert_eq!(run(0, &["EXISTS", keys[0]]).await, None);
 
-// See Known faults: the flush is one commit of all shards.
-#[test]
-#[should_panic(expected = "a shard with a majority serves database 0")]
-fn known_fault_flush_that_waits_for_a_shard_holds_up_the_others() {
-    with_hosts(5, |hosts, fabric| async move {
-        let keys = fill_and_schedule(&hosts).await;
-        let lost = hosts_of(&hosts, shard_of(&hosts, keys[0]))[..2].to_vec();
-        let served = keys.into_iter().find(|key| !hosts_of(&hosts, shard_of(&hosts, key)).contains(&lost[0]));
-        let key = served.expect("no node has all shards");
-        let node = &hosts[(0..hosts.len()).find(|host| !lost.contains(host)).expect("three are left")].node;
-        lost.iter().for_each(|host| isolate(&fabric, hosts.len(), *host));
-        sleep(2 * DELAY).await;
-        let written = node.keys().write(put_command(key, 2), Instant::now() + PATIENCE).await;
-        assert!(written.is_ok(), "a shard with a majority serves database 0");
+        // The shard that returns is flushed before it serves, and no other is flushed again.
+        fabric.heal_all();
+        assert_eq!(run(0, &["EVAL", script, "1", keys[0]]).await, Some(RedisReply::Integer(1)));
+        sleep(DELAY).await;
+        assert_eq!(host.node.keys().scheduled_flush(Instant::now() + PATIENCE).await, Ok(None));
+        assert_eq!(get_value(host, key).await, Some("2".into()));
+        assert_eq!(get_value(host, keys[0]).await, Some("1".into()));
     });
 }
 
