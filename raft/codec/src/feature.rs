@@ -207,6 +207,8 @@ features! {
         RedisLogins,
         /// Watches and tracking expect that a commit across shards is acknowledged before its parts are applied.
         RepliesAtDecision,
+        /// A scheduled flush runs shard by shard if one is unavailable.
+        PartialFlushes,
     ],
 }
 

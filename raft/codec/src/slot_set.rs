@@ -25,6 +25,14 @@ impl SlotSet {
         self.0.iter().map(Slot::count_in).sum()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.0.iter().flat_map(|range| range.start().number()..=range.end().number()).filter_map(Slot::new)
+    }
+
     pub fn is_all(&self) -> bool {
         self.count() == u64::from(Slot::COUNT)
     }
@@ -36,6 +44,11 @@ impl SlotSet {
 
     pub fn has_key(&self, name: &[u8]) -> bool {
         self.contains(Slot::for_key_bytes(name))
+    }
+
+    /// Whether all slots of `ranges`, which do not overlap, are among these.
+    pub fn covers(&self, ranges: &[RangeInclusive<Slot>]) -> bool {
+        self.within(ranges).count() == ranges.iter().map(Slot::count_in).sum::<u64>()
     }
 
     /// Returns those of the slots that lie in `ranges`.

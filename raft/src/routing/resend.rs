@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use steadfast_codec::types::{BootNumber, LogPosition, LogTime, NodeId, ShardId};
+use steadfast_codec::types::{BootNumber, LogPosition, NodeId, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, Feature, layout, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::codec::AnyWriteResult;
@@ -32,7 +32,7 @@ use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::RequestRouter;
-use super::cross_shard::queue::RequestOrigin;
+use super::cross_shard::queue::{FlushAttempt, RequestOrigin};
 use super::forward::request_tag;
 use super::request::{
     Attempt, AttemptResult, ServeAttemptError, ShardCall, ShardCodec, ShardDestination, ShardRequest,
@@ -132,19 +132,21 @@ impl RequestRouter {
         self.find_leader(attempt.target, age_max, attempt.deadline).await
     }
 
-    /// Runs the deletion of all keys of database 0 that is scheduled for `time`, as the leader of shard 0, which is
-    /// `meta`. Nobody needs to ask for the outcome: the cluster map shows it.
+    /// Runs the scheduled deletion of the keys of database 0, as the leader of shard 0, which is `meta`.
+    /// Nobody needs to ask for the outcome: the cluster map shows it.
     pub fn commit_scheduled_flush<'a>(
         &'a self,
         meta: &'a Shard,
         request: &'a WriteRequest,
-        time: LogTime,
+        flush: FlushAttempt,
         deadline: Instant,
     ) -> BoxFuture<'a, AttemptResult<()>> {
         Box::pin(async move {
             let pending = self.pending_writes.begin(self.ctx.node_id(), ShardId::META);
             let tag = TermTag { term: meta.leadership().term, tag: pending.tag };
-            self.coordinate(meta, request, RequestOrigin { tag, scheduled_flush: Some(time) }, deadline).await.map(drop)
+            self.coordinate(meta, request, RequestOrigin { tag, scheduled_flush: Some(flush) }, deadline)
+                .await
+                .map(drop)
         })
     }
 

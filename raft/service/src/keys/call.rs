@@ -1,8 +1,8 @@
 //! Operations called by name. Writes go through the log, reads do not.
 
 use futures_util::future::BoxFuture;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, Revision};
+use steadfast_codec::{SlotSet, limits};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::read::ReadRequest;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -11,7 +11,7 @@ use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyComma
 use tokio::time::Instant;
 
 use super::consumer_polls::concerns_polls;
-use super::flush::call_may_use_db_0;
+use super::flush::call_awaits_flush;
 use super::{KeysHandle, LargeReply};
 use crate::misplaced::retry_misplaced;
 
@@ -33,7 +33,8 @@ impl<'a> KeysHandle<'a> {
             self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
             self.node.commands().check_calls_supported(calls.iter())?;
             self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
-            self.wait_for_due_flush_to_read(|| calls.iter().any(call_may_use_db_0), consistency, deadline).await?;
+            let awaits = |flushed: &SlotSet| calls.iter().any(|call| call_awaits_flush(call, flushed));
+            self.wait_for_due_flush_to_read(&awaits, consistency, deadline).await?;
             let mut response = retry_misplaced!(self.node, self.read_calls(calls, consistency, deadline).await)?;
             self.inner.replicas.hits.add(response.header.hits);
             if calls.iter().any(concerns_polls) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rand::RngExt as _;
 use steadfast_codec::types::{Database, Key, LeaderTerm, Revision, TtlMs, Value};
-use steadfast_codec::{Encode, Feature, limits};
+use steadfast_codec::{Encode, Feature, SlotSet, limits};
 use steadfast_raft::node::api::{
     FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
@@ -22,6 +22,7 @@ use steadfast_state::entry::modifiers::{IdempotencyError, RequestModifiers};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime;
@@ -102,7 +103,8 @@ impl<'a> KeysHandle<'a> {
         if key.is_extended() {
             self.node.require(Feature::ExtendedKeys, deadline).await?;
         }
-        self.wait_for_due_flush_to_read(|| key.db() == Database::ZERO, consistency, deadline).await?;
+        let awaits = |flushed: &SlotSet| key.db() == Database::ZERO && !flushed.has_key(key.as_bytes());
+        self.wait_for_due_flush_to_read(&awaits, consistency, deadline).await?;
         self.inner.router.send(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline).await
     }
 
@@ -150,7 +152,8 @@ impl<'a> KeysHandle<'a> {
             })?;
 
             // A delayed flush that is due must run first, or it would delete this write.
-            self.wait_for_due_flush(|| flush::request_may_use_db_0(request), deadline).await?;
+            let awaits = |flushed: &SlotSet| flush::request_awaits_flush(request, flushed);
+            self.wait_for_due_flush(&awaits, deadline).await?;
 
             // Send the request. After a split or merge it is placed again, but only if it was not applied.
             self.fill_batch_options(request, script_rights.flatten());
@@ -242,7 +245,9 @@ impl<'a> KeysHandle<'a> {
             None
         };
 
-        let mut spans_shards = is_placed_across_shards;
+        // Only the coordinator keeps a script from the shards that a due flush has yet to reach.
+        let mut spans_shards = is_placed_across_shards
+            || request.has_scripts() && self.inner.ctx.with_cluster_map(ClusterMap::is_partly_flushed);
         let mut large_reply_turn = None;
         let mut has_longest_deadline = false;
         loop {

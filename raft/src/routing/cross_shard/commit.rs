@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::executor::{BatchExecutor, ExecutedBatch, ExecutedRequest};
 use super::participant::{ParticipantReply, ParticipantStep, is_out_of_room};
-use super::queue::{AttemptOutcome, QueuedRequest, RetryPlan};
+use super::queue::{AttemptOutcome, FlushAttempt, QueuedRequest, RetryPlan};
 use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::replica::Shard;
 use crate::replica::write::error::ProposalError;
@@ -144,7 +144,8 @@ impl Coordinator<'_> {
         queue.stats.hold_seconds.observe(held_for.as_secs_f64());
         queue.stats.batch_requests.observe(batch.len() as f64);
 
-        let outcome = if !has_true_states || results.iter().any(ExecutedRequest::has_lost_workspace) {
+        let is_early = batch.iter().all(|it| it.origin.scheduled_flush.is_none()) && overtakes_flush(&meta, &executor);
+        let outcome = if is_early || !has_true_states || results.iter().any(ExecutedRequest::has_lost_workspace) {
             executor.release().await;
             Err(CommitFailure::Aborted)
         } else if shards.written_bytes() == 0 {
@@ -289,17 +290,17 @@ impl Coordinator<'_> {
         // Under the hold, a question about a tag either has revoked it, or is answered after this entry.
         let held = meta.hold(ENTRY_TIMEOUT, deadline).await.filter(|(hold, _)| hold.position.term == id.term);
         let (hold, content) = held.ok_or(CommitFailure::Aborted)?;
-        let scheduled = content.state.cluster_map().scheduled_flush();
+        let is_due = |flush: &FlushAttempt| content.state.cluster_map().awaits_flush_of(flush.time, &flush.slots);
         let is_awaited = |it: &QueuedRequest| {
             it.origin.tag.is_valid(id.term, &meta.write_outcomes())
-                && it.origin.scheduled_flush.is_none_or(|time| Some(time) == scheduled)
+                && it.origin.scheduled_flush.as_ref().is_none_or(is_due)
                 && it.withdrawal.try_claim()
         };
         if !writers.iter().all(|writer| is_awaited(writer.queued)) {
             return Err(CommitFailure::Aborted);
         }
-        let ended_flush =
-            writers.iter().find_map(|writer| writer.queued.origin.scheduled_flush).map(MetaCommand::EndFlush);
+        let flush = writers.iter().find_map(|writer| writer.queued.origin.scheduled_flush.as_ref());
+        let ended_flush = flush.map(|flush| MetaCommand::ending_flush(flush.time, &flush.slots));
         let commands = [LogCommand::TwoPhase(step)].into_iter().chain(ended_flush.map(LogCommand::Meta)).collect();
         match meta.propose_held(hold, HeldEntry { commands, tags }, room, deadline).await {
             Ok(true) => Ok(()),
@@ -319,6 +320,14 @@ impl CommitFailure {
     fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
+}
+
+/// Whether a batch has used a shard that the scheduled flush has yet to reach, after it has run in others.
+fn overtakes_flush(meta: &Shard, executor: &BatchExecutor<'_>) -> bool {
+    let applied = meta.read_applied_state();
+    let map = applied.state.cluster_map();
+    let is_flushed = |shard: &ShardId| map.shards().get(shard).is_some_and(|it| map.flushed_slots().covers(&it.slots));
+    map.is_partly_flushed() && !executor.held.keys().all(is_flushed)
 }
 
 /// Returns the memory that each shard's part of a commit must find on its node. A node stores several shards, so it

@@ -143,7 +143,8 @@ impl<'a> BatchExecutor<'a> {
         let table = Some(self.router.ctx.routing_table()).filter(|table| table.has_cluster_map())?;
         let keys = requests.iter().flat_map(|request| request.keys());
         let mut named: BTreeSet<_> = keys.filter_map(|key| table.shard_for_slot(Slot::for_key_bytes(key))).collect();
-        if requests.iter().any(|request| request.slot().is_none()) {
+        let is_limited = |request: &WriteRequest| request.calls().any(|call| call.deleted_slots().is_some());
+        if requests.iter().any(|request| request.slot().is_none() && !is_limited(request)) {
             named.extend(table.data_shards());
         }
         let opened = self.hold_all(named).await;

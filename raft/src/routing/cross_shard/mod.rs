@@ -31,7 +31,7 @@ pub mod cut;
 pub(super) mod direct;
 mod executor;
 pub(super) mod participant;
-pub(crate) mod queue;
+pub mod queue;
 pub mod recovery;
 mod request;
 pub(super) mod settling;

@@ -8,8 +8,8 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
-use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, ShardId};
+use steadfast_codec::{SlotSet, limits};
 use steadfast_state::commands::cross_shard::keyspace::Interruption;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
@@ -53,12 +53,21 @@ pub(super) struct QueuedRequest {
 }
 
 /// Who is waiting for a request across shards. The request commits only while it is still wanted.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::routing) struct RequestOrigin {
     /// The sender's tag, which becomes invalid once the sender has asked for the request's outcome.
     pub(in crate::routing) tag: TermTag,
-    /// If set, the request is the flush that the cluster map schedules for this time. Its commit unschedules the flush.
-    pub(in crate::routing) scheduled_flush: Option<LogTime>,
+    /// If set, the request is the flush that the cluster map schedules. Its commit records that it has run.
+    pub(in crate::routing) scheduled_flush: Option<FlushAttempt>,
+}
+
+/// An attempt to run the flush that is scheduled for `time`, in `slots`.
+#[derive(Clone, Debug)]
+pub struct FlushAttempt {
+    pub time: LogTime,
+    pub slots: SlotSet,
+    /// Whether it waits for a shard that is unavailable, instead of failing.
+    pub waits_for_shards: bool,
 }
 
 /// How the coordinator should run the next attempt of a request across shards, given why its earlier attempts were

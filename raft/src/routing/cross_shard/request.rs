@@ -118,12 +118,18 @@ impl RequestRouter {
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let hold_time = HOLD_TIME_MIN + Duration::from_millis((request.encoded_len() / BYTES_PER_HOLD_MS) as u64);
-        let mut plan = RetryPlan { runs_alone: false, hold_time };
+        let flush = origin.scheduled_flush.as_ref();
+        let mut plan = RetryPlan { runs_alone: flush.is_some(), hold_time };
         let mut attempt = Arc::new(request.clone().with_script_time(ScriptTimeLimit::Brief));
         loop {
             // The shards would refuse to prepare, but could not say why.
             meta.read_applied_state().state.check_restore_cordon(request).map_err(RequestRefusal::Restore)?;
-            match self.submit_to_coordinator(meta, (Arc::clone(&attempt), origin), plan, deadline).await? {
+            if flush
+                .is_some_and(|it| !meta.read_applied_state().state.cluster_map().awaits_flush_of(it.time, &it.slots))
+            {
+                return Err(ServeAttemptError::Retry(None));
+            }
+            match self.submit_to_coordinator(meta, (Arc::clone(&attempt), origin.clone()), plan, deadline).await? {
                 AttemptOutcome::Done(result) => return Ok(self.coordinators_response(meta, origin.tag, result)),
                 AttemptOutcome::Failed(error) => return Err(error),
                 AttemptOutcome::Aborted(more) => {
@@ -133,6 +139,9 @@ impl RequestRouter {
                 AttemptOutcome::Interrupted(Interruption::Following) => return Err(FOLLOWING.into()),
                 AttemptOutcome::Interrupted(Interruption::WorkspaceLost) => plan.runs_alone = true,
                 AttemptOutcome::Interrupted(Interruption::Unavailable(shard)) => {
+                    if flush.is_some_and(|it| !it.waits_for_shards) {
+                        return Err(ServeAttemptError::Retry(None));
+                    }
                     self.wait_for_participant(shard, deadline).await?;
                 }
                 AttemptOutcome::Interrupted(Interruption::SlowScript) => {

@@ -3,11 +3,11 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::layout;
 use steadfast_codec::types::{
     ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, Revision, ShardId, Slot,
     SlotMapEpoch,
 };
+use steadfast_codec::{SlotSet, layout};
 
 use super::access::UserDirectory;
 use super::eviction::EvictionPolicy;
@@ -117,6 +117,11 @@ pub enum MetaCommand {
     JobReported(JobReport),
     /// Forgets the job with this id.
     RetireJob(u64),
+    /// An `EndFlush` for some slots. The flush ends with its last slot. Since 0.6.
+    EndFlushIn {
+        time: LogTime,
+        slots: SlotSet,
+    },
 }
 
 /// A value of `notify-keyspace-events`.
@@ -130,6 +135,11 @@ pub struct RecordedNotifyFlags {
 layout!(struct RecordedNotifyFlags { version, letters });
 
 impl MetaCommand {
+    /// Returns the command which records that the flush scheduled for `time` has run in `slots`.
+    pub fn ending_flush(time: LogTime, slots: &SlotSet) -> Self {
+        if slots.is_all() { Self::EndFlush(time) } else { Self::EndFlushIn { time, slots: slots.clone() } }
+    }
+
     /// Whether the command changes what a restore or a replicator replaces.
     pub fn is_setting(&self) -> bool {
         matches!(

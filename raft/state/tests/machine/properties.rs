@@ -272,6 +272,7 @@ impl ReferenceStateModel {
             | MetaCommand::SetNotifyFlags(_)
             | MetaCommand::ScheduleFlush(_)
             | MetaCommand::EndFlush(_)
+            | MetaCommand::EndFlushIn { .. }
             | MetaCommand::Users(_)
             | MetaCommand::Libraries(_)
             | MetaCommand::Namespaces(_)

@@ -121,3 +121,31 @@ fn scheduled_flush_matches_golden_bytes_and_lasts_until_it_ends_or_a_restore_beg
         assert_eq!(loader.finish().expect("it is whole").cluster_map().scheduled_flush(), scheduled.map(LogTime));
     }
 }
+
+/// These bytes are on users' disks.
+#[test]
+fn flushed_slots_match_golden_bytes_and_last_as_long_as_their_flush() {
+    let part = |time, first, last| {
+        let [first, last] = [first, last].map(|number| steadfast_codec::types::Slot::new(number).unwrap());
+        MetaCommand::EndFlushIn { time: LogTime(time), slots: std::iter::once(first..=last).collect() }
+    };
+    assert_eq!(part(9, 1, 2).to_bytes(), unhex("20 0000000000000009 0001 0001 0002"));
+    let mut state = ShardStateMachine::default();
+    for (command, scheduled, flushed_count) in [
+        (MetaCommand::Release(ReleaseVersion::V0_6), None, 0),
+        (MetaCommand::ScheduleFlush(LogTime(9)), Some(9), 0),
+        (part(9, 1, 2), Some(9), 2),
+        (MetaCommand::ScheduleFlush(LogTime(8)), Some(8), 0),
+        (part(9, 1, 2), Some(8), 0),
+        (part(8, 0, 9), Some(8), 10),
+        (part(8, 10, 16_383), None, 0),
+    ] {
+        let commands = vec![LogCommand::Meta(command)];
+        state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        let mut loader = SnapshotStateLoader::default();
+        state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
+        let loaded = loader.finish().expect("it is whole");
+        assert_eq!(loaded.cluster_map().scheduled_flush(), scheduled.map(LogTime));
+        assert_eq!(loaded.cluster_map().flushed_slots().count(), flushed_count);
+    }
+}

@@ -7,7 +7,7 @@
 //! | are those of `LMOVE` or `SMOVE` | as a removal and an insertion | those |
 //! | are any others | on copies of them | the values that it stored |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use steadfast_codec::types::{LogTime, Revision, ShardId};
@@ -107,8 +107,12 @@ impl CrossShardKeyspace {
 
     fn run_across(&mut self, call: &RedisCall, context: CommandContext) -> Result<RedisReply, Failure> {
         if call.slot().is_none() {
-            let everywhere = self.cursors().shards().iter().map(|shard| (*shard, call.clone())).collect();
-            return self.run_parts(everywhere, &ReplyMerge::Sum, context);
+            let owners: Option<BTreeSet<_>> =
+                call.deleted_slots().map(|slots| slots.slots().map(|slot| self.owner_of_slot(slot)).collect());
+            let is_concerned = |shard: &&ShardId| owners.as_ref().is_none_or(|owners| owners.contains(*shard));
+            let shards = self.cursors().shards().iter().filter(is_concerned);
+            let parts = shards.map(|shard| (*shard, call.clone())).collect();
+            return self.run_parts(parts, &ReplyMerge::Sum, context);
         }
         if let Some((parts, merge)) = call.split(|key| self.owner_of(key)) {
             return self.run_parts(parts, &merge, context);

@@ -6,7 +6,7 @@ use steadfast_codec::{Decode, SlotSet, limits};
 use crate::commands::args::SYNTAX_ERROR;
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit, check_reply_size};
-use crate::entry::call::RedisReply;
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::permissions::AclCategory;
 
 /// Deletes a shard's keys by prefix. With `ALL`, more keys than `count` go in one step, without events. Without it, as
@@ -53,6 +53,15 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
         })
     }),
 };
+
+impl RedisCall {
+    /// Returns the slots to which a deletion by prefix is limited, if the call is one and names any.
+    pub fn deleted_slots(&self) -> Option<SlotSet> {
+        let [_, _, option, slots] = &self.args[..] else { return None };
+        let is_limited = self.name() == DELPREFIX.name && option.eq_ignore_ascii_case(b"SLOTS");
+        is_limited.then(|| SlotSet::from_bytes(slots.clone()).ok()).flatten().filter(|slots| !slots.is_empty())
+    }
+}
 
 pub(crate) const DEL: CommandSpec = CommandSpec {
     name: "DEL",

@@ -196,6 +196,7 @@ layout!(enum MetaCommand, "meta command" {
     29 => SetNotifyFlags(flags),
     30 => JobReported(report),
     31 => RetireJob(id),
+    32 => EndFlushIn { time, slots },
 });
 layout!(struct Mark { id, previous });
 layout!(struct FollowProgress { source, as_of });

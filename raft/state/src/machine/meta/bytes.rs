@@ -26,9 +26,9 @@
 //!   option node groups | notify-keyspace-events: version u64 | letters text
 //!   | jobs u16                       id u64 | kind u8 | place text | option keep u64 | is archived u8
 //!                                    | protects until u64 | runs u16 | u64 ... | pauses u16 | u64 ...
-//!   | option recovered from u128
+//!   | option recovered from u128 | slots that the scheduled flush has emptied
 //!
-//!   addresses, records, change, request, users, libraries, namespaces, node groups: as in entries
+//!   addresses, records, change, request, users, libraries, namespaces, node groups, slots: as in entries
 //! ```
 
 use std::collections::BTreeMap;
@@ -98,7 +98,7 @@ impl ClusterMap {
         }
         if 11 <= content {
             (&self.node_groups, &self.notify_flags).put(out);
-            (&self.jobs, self.recovered_from).put(out);
+            (&self.jobs, self.recovered_from, &self.flushed_slots).put(out);
         }
     }
 
@@ -112,6 +112,7 @@ impl ClusterMap {
             || !self.jobs.by_id().is_empty()
             || self.recovered_from.is_some()
             || self.namespaces.has_ephemeral_shares()
+            || !self.flushed_slots.is_empty()
     }
 
     /// Decodes what [`ClusterMap::put`] appended in a snapshot of the version `content`, which is at least 2.
@@ -153,7 +154,7 @@ impl ClusterMap {
         }
         if 11 <= content {
             (meta.node_groups, meta.notify_flags) = input.read()?;
-            (meta.jobs, meta.recovered_from) = input.read()?;
+            (meta.jobs, meta.recovered_from, meta.flushed_slots) = input.read()?;
         }
         Ok(meta)
     }

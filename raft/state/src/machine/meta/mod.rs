@@ -30,7 +30,7 @@ use std::sync::Arc;
 use steadfast_codec::types::{
     ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, ShardId, Slot, SlotMapEpoch,
 };
-use steadfast_codec::{CollectMap, limits};
+use steadfast_codec::{CollectMap, SlotSet, limits};
 
 use self::reshards::Reshard;
 use crate::entry::access::UserDirectory;
@@ -73,6 +73,7 @@ pub struct ClusterMap {
     node_groups: Option<Arc<NodeGroups>>,
     notify_flags: RecordedNotifyFlags,
     scheduled_flush: Option<LogTime>,
+    flushed_slots: SlotSet,
     last_backup_at: Option<LogTime>,
     jobs: Arc<JobTable>,
     /// The cluster from whose survivors this one was made.
@@ -174,6 +175,21 @@ impl ClusterMap {
     /// would be refused while requests wait for it.
     pub fn scheduled_flush(&self) -> Option<LogTime> {
         self.scheduled_flush.filter(|_| !self.restore_cordon.is_up())
+    }
+
+    /// Returns the slots in which the scheduled flush has run already, because it could not reach all shards.
+    pub fn flushed_slots(&self) -> &SlotSet {
+        &self.flushed_slots
+    }
+
+    /// Whether a flush is scheduled for `time`, and has run in none of `slots`.
+    pub fn awaits_flush_of(&self, time: LogTime, slots: &SlotSet) -> bool {
+        self.scheduled_flush() == Some(time) && self.flushed_slots.within(slots.ranges()).is_empty()
+    }
+
+    /// Whether the scheduled flush has run in some slots, and has yet to run in the others.
+    pub fn is_partly_flushed(&self) -> bool {
+        self.scheduled_flush().is_some() && !self.flushed_slots.is_empty()
     }
 
     pub fn sentinel_master(&self) -> Option<SentinelMaster> {
@@ -325,6 +341,9 @@ impl ClusterMap {
             MetaCommand::SetEvictionPolicy(policy) => self.eviction != *policy,
             MetaCommand::ScheduleFlush(time) => self.scheduled_flush != Some(*time),
             MetaCommand::EndFlush(time) => self.scheduled_flush == Some(*time),
+            MetaCommand::EndFlushIn { time, slots } => {
+                self.scheduled_flush == Some(*time) && !self.flushed_slots.covers(slots.ranges())
+            }
             MetaCommand::SetSentinelMaster(master) => master.epoch == self.sentinel_master.map_or(0, |it| it.epoch) + 1,
             MetaCommand::SetNodeGroups(new) => new.version == self.node_groups.as_ref().map_or(0, |it| it.version) + 1,
             MetaCommand::SetNotifyFlags(flags) => self.notify_flags.version < flags.version,
@@ -358,6 +377,7 @@ impl ClusterMap {
     /// Applies a change that [`ClusterMap::is_changed_by`] accepted, at the shard's time `now`.
     pub(super) fn apply(&mut self, command: &MetaCommand, now: LogTime) {
         self.version.0 += 1;
+        let scheduled_flush = self.scheduled_flush;
         match command {
             MetaCommand::Bootstrap(first) => self.bootstrap(first),
             MetaCommand::Activate { group, .. } => {
@@ -381,6 +401,10 @@ impl ClusterMap {
             MetaCommand::SetEvictionPolicy(policy) => self.eviction = *policy,
             MetaCommand::ScheduleFlush(time) => self.scheduled_flush = Some(*time),
             MetaCommand::EndFlush(_) => self.scheduled_flush = None,
+            MetaCommand::EndFlushIn { slots, .. } => {
+                self.flushed_slots = self.flushed_slots.ranges().iter().chain(slots.ranges()).cloned().collect();
+                self.scheduled_flush = scheduled_flush.filter(|_| !self.flushed_slots.is_all());
+            }
             MetaCommand::SetSentinelMaster(master) => self.sentinel_master = Some(*master),
             MetaCommand::SetNodeGroups(groups) => self.node_groups = Some(Arc::clone(groups)),
             MetaCommand::SetNotifyFlags(flags) => self.notify_flags.clone_from(flags),
@@ -412,6 +436,9 @@ impl ClusterMap {
             | MetaCommand::ByRestore { .. }
             | MetaCommand::AlignedSeal { .. }
             | MetaCommand::Seal(_) => {}
+        }
+        if self.scheduled_flush != scheduled_flush {
+            self.flushed_slots = SlotSet::default();
         }
     }
 
