@@ -209,6 +209,8 @@ features! {
         RepliesAtDecision,
         /// A scheduled flush runs shard by shard if one is unavailable.
         PartialFlushes,
+        /// A consumer's read or claim that finds nothing is recorded in its stream.
+        RecordedPolls,
     ],
 }
 
