@@ -189,3 +189,24 @@ impl Keyspace {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use steadfast_codec::types::{Key, Revision, Value};
+
+    use super::*;
+
+    // See Known faults: a string and its deadline are one allocation, and the child's draft keeps the old one.
+    #[test]
+    #[should_panic(expected = "moving the clock copies no value")]
+    fn known_fault_moving_the_clock_copies_the_keys_with_a_ttl() {
+        let (key, value) = (Key::try_from(Bytes::from("k")).unwrap(), Value::try_from(Bytes::from("v")).unwrap());
+        let mut parent = Keyspace::new(LogTime(1), Revision(1));
+        parent.store(StoredKeyValue::new(&key, &value, Revision(1), Some(LogTime(9))));
+        let draft = parent.clone();
+        parent.move_clock_forward(5);
+        let address = |of: &Keyspace| of.get(&key).unwrap().as_string().unwrap().value_bytes().as_ptr();
+        assert_eq!(address(&parent), address(&draft), "moving the clock copies no value");
+    }
+}
