@@ -145,12 +145,35 @@ fn a_script_leaves_the_item_of_a_declared_key_to_a_blocked_client() {
     with_nodes(3, 1, async |nodes| assert_eq!(pop_by_script_behind_a_push(&nodes, 1).await, "$-1"));
 }
 
-// See Known faults: which other keys a script uses is known only once it runs.
 #[test]
-#[should_panic(expected = "a script has taken a blocked client's item")]
-fn known_fault_a_script_takes_the_item_of_an_undeclared_key() {
+fn a_script_leaves_the_item_of_an_undeclared_key_to_a_blocked_client() {
+    for shards in [1, 3] {
+        with_nodes(3, shards, async |nodes| assert_eq!(pop_by_script_behind_a_push(&nodes, 0).await, "$-1"));
+    }
+}
+
+#[test]
+fn a_script_leaves_an_item_that_its_pipeline_has_pushed_but_not_one_of_its_own() {
     with_nodes(3, 1, async |nodes| {
-        assert_eq!(pop_by_script_behind_a_push(&nodes, 0).await, "$-1", "a script has taken a blocked client's item");
+        let mut waiting = nodes.block(1, "BLPOP q 0").await;
+        let own = "EVAL \"redis.call('RPUSH', 'q', 'own') return redis.call('LPOP', 'q')\" 0";
+        assert_eq!(nodes.ask(0, own).await, "$3 own");
+        assert_eq!(nodes.ask(0, "RPUSH q item1\r\nEVAL \"return redis.call('LPOP', 'q')\" 0").await, ":1 $-1");
+        expect_item(&mut waiting, 1).await;
+    });
+}
+
+#[test]
+fn a_script_that_only_adds_waits_for_no_blocked_client() {
+    with_nodes(3, 1, async |nodes| {
+        let leader = nodes.leader(0);
+        let slow = (leader + 1) % 3;
+        nodes.network.set_link_delay(&format!("m{leader}"), &format!("m{slow}"), 4 * APART);
+        let _waiting = nodes.block(slow, "BLPOP q 0").await;
+        sleep(16 * APART).await;
+        for length in [":1", ":2"] {
+            assert_eq!(nodes.ask(leader, "EVAL \"return redis.call('RPUSH', KEYS[1], 'job')\" 1 q").await, length);
+        }
     });
 }
 
