@@ -211,6 +211,8 @@ features! {
         PartialFlushes,
         /// A consumer's read or claim that finds nothing is recorded in its stream.
         RecordedPolls,
+        /// A batch with scripts says whether it is a pipeline, which its sender can divide.
+        MarkedPipelines,
     ],
 }
 

@@ -555,7 +555,7 @@ fn script_over_the_brief_time_limit_rolls_back_its_batch() {
     let mut state = state_with_all_slots();
     assert_eq!(apply_on_both_replicas(&mut state, batch(ScriptTimeLimit::Brief)), RedisReply::Failed(NEEDS_FULL_RUN));
     assert_eq!(state.key_count(), 0);
-    let tried = ScriptTimeLimit::AfterTrial(vec![(1, timeout_error(ScriptLimits::V0_3))]);
+    let tried = ScriptTimeLimit::AfterTrial(vec![(1, timeout_error(ScriptLimits::V0_3))].into());
     assert_eq!(apply_on_both_replicas(&mut state, batch(tried)), RedisReply::Integer(1));
     assert_eq!(state.key_count(), 1);
 }
@@ -567,7 +567,7 @@ fn undone_batch_names_its_killed_script_once_all_nodes_understand_that() {
         batch.commands.push(batch.commands[0].clone());
         let options = batch.batch_options_mut().unwrap();
         (options.release, options.is_transaction) = (release, true);
-        let killed = LogCommand::Write(batch.with_script_time(ScriptTimeLimit::AfterTrial(vec![(1, KILLED)])));
+        let killed = LogCommand::Write(batch.with_script_time(ScriptTimeLimit::AfterTrial(vec![(1, KILLED)].into())));
         let entry =
             TimestampedLogCommands { stamp: LogTime(2_000), expired_max: 0, eviction: None, commands: vec![killed] };
         let outcome =

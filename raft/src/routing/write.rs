@@ -11,6 +11,7 @@ use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::entry::{LogCommand, codec};
 use steadfast_state::failure::FailureKind;
+use steadfast_state::limit::NEEDS_WAITERS_SERVED;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
@@ -28,7 +29,7 @@ use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::write::error::ProposalError;
 use crate::replica::write::propose::AppliedProposal;
-use crate::replica::write::script_runner::TrialVerdict;
+use crate::replica::write::script_runner::{TrialVerdict, yield_to_blocked_clients};
 use crate::replica::write::scripts::TrialError;
 use crate::replica::write::tags::TermTag;
 
@@ -200,7 +201,7 @@ impl RequestRouter {
     }
 
     /// Gives scripts a brief run, and the full time only once they are known to end. A script that meets a slot locked
-    /// by a commit across shards waits.
+    /// by a commit across shards waits, as does one that would take the item of a blocked client.
     async fn propose_write_with_scripts(
         &self,
         shard: &Shard,
@@ -209,9 +210,11 @@ impl RequestRouter {
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let (mut script_time, mut has_met_lock) = (ScriptTimeLimit::Brief, false);
+        let (started, mut yielded_ms) = (Instant::now(), 0);
         loop {
             let mut attempt = request.clone().with_script_time(script_time.clone());
-            attempt.batch_options_mut().expect("scripts go in batches").has_met_lock = has_met_lock;
+            let options = attempt.batch_options_mut().expect("scripts go in batches");
+            (options.has_met_lock, options.yielded_ms) = (has_met_lock, yielded_ms);
             let response = self.propose_write(shard, attempt, tag, deadline).await?;
             if response.body.was_undone_by(FailureKind::Slow) {
                 match shard.try_slow_scripts(request, deadline).await {
@@ -220,6 +223,8 @@ impl RequestRouter {
                     Err(TrialError::NoTurn) => return Err(overloaded_error(InflightLimitKind::Proposals)),
                     Err(TrialError::Deposed) => return Err(ServeAttemptError::Retry(None)),
                 }
+            } else if response.body == WriteResult::Undone(NEEDS_WAITERS_SERVED) {
+                yielded_ms = yield_to_blocked_clients(started).await;
             } else if response.body.was_undone_by(FailureKind::Locked) {
                 has_met_lock = true;
             } else {

@@ -28,6 +28,12 @@ pub const NEEDS_FULL_RUN: Failure = Failure::from_static(FailureKind::Slow, "the
 pub(crate) const NEEDS_OTHER_SHARDS: Failure =
     Failure::from_static(FailureKind::OtherShards, "the script needs other shards");
 pub(crate) const NEEDS_LOCKED_KEYS: Failure = Failure::from_static(FailureKind::Locked, "the script needs locked keys");
+/// The leader acts on this itself: it runs the batch again after a pause.
+pub const NEEDS_WAITERS_SERVED: Failure =
+    Failure::from_static(FailureKind::Locked, "the script would take the item of a blocked client");
+/// As after any failure of this kind, the sender of a pipeline then sends its commands one by one.
+pub(crate) const NEEDS_OWN_BATCH: Failure =
+    Failure::from_static(FailureKind::ReplyTooLarge, "the script would take an item that its pipeline has pushed");
 
 /// Redis's error for an unknown script hash. Clients then send the source.
 pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Please use EVAL.");

@@ -133,14 +133,16 @@ impl<'a> KeysHandle<'a> {
     }
 
     /// Runs calls atomically, and undoes them if their replies exceed the ordinary limit on a reply's size: the caller
-    /// can then send the calls one by one.
+    /// can then send the calls one by one. So it must if a script would take an item that an earlier call has pushed.
     pub fn run_calls_or_undo(
         self,
         calls: Vec<RedisCall>,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<WriteResult, RequestError>> {
         Box::pin(async move {
-            Ok(self.write_with(&mut transaction_of(Vec::new(), calls), LargeReply::Refused, deadline).await?.body)
+            let options = BatchExecutionContext { is_transaction: true, is_pipeline: true, ..Default::default() };
+            let mut batch = WriteRequest::batch(Vec::new(), calls, options);
+            Ok(self.write_with(&mut batch, LargeReply::Refused, deadline).await?.body)
         })
     }
 }

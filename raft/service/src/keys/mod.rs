@@ -199,9 +199,11 @@ impl<'a> KeysHandle<'a> {
         let may_see_groups = request.has_scripts() && !self.node.sees_all_keys();
         let group_slots = may_see_groups.then(|| self.node.covered_slots()).filter(|slots| !slots.is_all());
         let (reports_reads, reported_calls) = (self.asks_for_script_reads(request), self.wanted_script_calls(request));
+        let may_mark_pipeline = request.has_scripts() && self.node.cluster_has(Feature::MarkedPipelines);
         let Atomicity::Batch(options) = &mut request.mode else { return };
         *options = BatchExecutionContext {
             is_transaction: options.is_transaction,
+            is_pipeline: options.is_pipeline && may_mark_pipeline,
             other_clients: options.other_clients,
             script_rights: script_rights.map(Box::new),
             group_slots: group_slots.map(Arc::new),

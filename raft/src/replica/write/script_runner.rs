@@ -33,6 +33,8 @@ const BUSY: Failure = Failure::from_static(
 );
 /// The time that a request needs besides the two runs of its slow script.
 const COMMIT_TIME: Duration = Duration::from_secs(1);
+/// How soon a script that has yielded to a blocked client runs again: about the time of that client's pop.
+const YIELD_PAUSE: Duration = Duration::from_millis(5);
 /// A trial that cannot have the full time gets 1/N of what its request has left: the script runs again, and then each
 /// replica applies its writes.
 const SHORT_TRIAL_DIVISOR: u32 = 4;
@@ -124,7 +126,7 @@ impl ScriptRunner {
             stage.set_host(&runner.host);
             let (result, stage) = steadfast_lua::run_interruptible_script(script, stage, interrupt);
             let is_limit = |why: &Failure| matches!(why.kind(), FailureKind::Limit | FailureKind::OutOfMemory);
-            if share_bytes < limits.bytes_max && result.as_ref().is_err_and(is_limit) {
+            if share_bytes < limits.bytes_max && result.as_ref().is_err_and(is_limit) && !stage.must_run_again() {
                 // It may have failed for lack of room, which a cache can make for the next attempt.
                 runner.headroom.ask_for_room(2 * limits.bytes_max as u64);
             }
@@ -230,6 +232,12 @@ pub(crate) fn can_answer_by_trial(batch: &WriteRequest) -> bool {
     batch.can_run_on_views() && batch.batch_options().is_some_and(|options| options.release.has(Feature::SlowScripts))
 }
 
+/// Pauses a batch whose script would take the item of a blocked client. Returns the milliseconds since it `arrived`.
+pub(crate) async fn yield_to_blocked_clients(arrived: Instant) -> u16 {
+    sleep(YIELD_PAUSE).await;
+    arrived.elapsed().as_millis().try_into().unwrap_or(u16::MAX)
+}
+
 /// Returns the answer to a batch of which a kill in its trial has left nothing to do. It needs no entry.
 fn answer_if_killed(batch: &WriteRequest, result: &WriteResult) -> Option<WriteResult> {
     let options = batch.batch_options().filter(|options| options.release.has(Feature::SlowScripts))?;
@@ -258,7 +266,7 @@ impl TrialVerdict {
                         let why = output.failure()?;
                         matches!(why.kind(), FailureKind::ScriptTimeout | FailureKind::Busy).then(|| (at, why.clone()))
                     });
-                Self::Run(ScriptTimeLimit::AfterTrial(failed.collect()))
+                Self::Run(ScriptTimeLimit::AfterTrial(Arc::new(failed.collect())))
             }
         }
     }

@@ -13,7 +13,7 @@ use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::limit::NEEDS_FULL_RUN;
+use steadfast_state::limit::{NEEDS_FULL_RUN, NEEDS_WAITERS_SERVED};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -27,7 +27,7 @@ use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::write::pacer::ProposalPacer;
 use crate::replica::write::propose::ProposalWithdrawalFlag;
-use crate::replica::write::script_runner::{ScriptTrial, TrialVerdict, can_answer_by_trial};
+use crate::replica::write::script_runner::{ScriptTrial, TrialVerdict, can_answer_by_trial, yield_to_blocked_clients};
 use crate::replica::write::tags::TermTag;
 use crate::routing::RequestRouter;
 use crate::routing::request::{
@@ -118,7 +118,7 @@ impl RequestRouter {
         deadline: Instant,
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let hold_time = HOLD_TIME_MIN + Duration::from_millis((request.encoded_len() / BYTES_PER_HOLD_MS) as u64);
-        let flush = origin.scheduled_flush.as_ref();
+        let (started, flush) = (Instant::now(), origin.scheduled_flush.as_ref());
         let mut plan = RetryPlan { runs_alone: flush.is_some(), hold_time };
         let mut attempt = Arc::new(request.clone().with_script_time(ScriptTimeLimit::Brief));
         loop {
@@ -130,6 +130,11 @@ impl RequestRouter {
                 return Err(ServeAttemptError::Retry(None));
             }
             match self.submit_to_coordinator(meta, (Arc::clone(&attempt), origin.clone()), plan, deadline).await? {
+                AttemptOutcome::Done(WriteResult::Undone(why)) if why == NEEDS_WAITERS_SERVED => {
+                    let yielded_ms = yield_to_blocked_clients(started).await;
+                    Arc::make_mut(&mut attempt).batch_options_mut().expect("scripts go in batches").yielded_ms =
+                        yielded_ms;
+                }
                 AttemptOutcome::Done(result) => return Ok(self.coordinators_response(meta, origin.tag, result)),
                 AttemptOutcome::Failed(error) => return Err(error),
                 AttemptOutcome::Aborted(more) => {

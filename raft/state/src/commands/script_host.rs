@@ -11,7 +11,7 @@ use super::key::keyspace::is_info_section_asked;
 use super::subscriptions::SubscriberCensus;
 use super::subscriptions::SubscriptionKind::{Channel, Pattern, ShardChannel};
 use crate::entry::access::UserRights;
-use crate::entry::call::RedisReply;
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::Failure;
 
 /// Connection commands that scripts can use.
@@ -50,12 +50,17 @@ pub type DescribeCommandsFn = fn(&[Bytes]) -> Result<RedisReply, Failure>;
 /// Returns the sections of `INFO` that these arguments ask for, except the one about keys.
 pub type DescribeNodeFn = Box<dyn Fn(&[Bytes]) -> String + Send + Sync>;
 
+/// Takes a call of a script that has yielded for so many milliseconds. Returns the reads that count those items which
+/// the call could take, and for which blocked clients have waited longer.
+pub type FindWaitersFn = Box<dyn Fn(&RedisCall, u16) -> Vec<RedisCall> + Send + Sync>;
+
 pub struct ScriptHost {
     pub subscribers: SubscriberCensus,
     /// Set by the Redis port, which has the table of commands.
     pub describe_commands: OnceLock<DescribeCommandsFn>,
     /// Set by the Redis port, if the node has one.
     pub describe_node: OnceLock<DescribeNodeFn>,
+    pub find_waiters: OnceLock<FindWaitersFn>,
     acknowledging_replicas: Box<dyn Fn() -> usize + Send + Sync>,
     /// Says whether so many bytes more fit within the process's memory limit.
     pub has_room_for: Box<dyn Fn(u64) -> bool + Send + Sync>,
@@ -69,6 +74,7 @@ impl ScriptHost {
             subscribers,
             describe_commands,
             describe_node,
+            find_waiters: OnceLock::new(),
             acknowledging_replicas: Box::new(acknowledging_replicas),
             has_room_for: Box::new(|_| true),
         }

@@ -17,6 +17,7 @@
 //! ```
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Key};
@@ -56,7 +57,8 @@ pub enum ScriptTimeLimit {
     /// Each script may run for [`limits::ScriptLimits::brief_time_max`]. If one needs more, the batch has no effect.
     Brief,
     /// The full time, except for the calls at these positions: they ran out of it in a trial, and get these errors.
-    AfterTrial(Vec<(usize, Failure)>),
+    /// The thin pointer keeps every request small.
+    AfterTrial(Arc<Vec<(usize, Failure)>>),
 }
 
 impl ScriptTimeLimit {

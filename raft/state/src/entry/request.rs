@@ -69,6 +69,8 @@ pub struct BatchExecutionContext {
     pub release: ReleaseVersion,
     /// Whether a [limit](crate::limit) that one call exceeds undoes all calls of the batch.
     pub is_transaction: bool,
+    /// Whether the calls were only sent together, so that their sender divides them if they are undone. Since 0.6.
+    pub is_pipeline: bool,
     /// Most bytes of all replies together: a call that would exceed it is not executed.
     pub output_bytes_max: u32,
     /// Most collection items that each call scans.
@@ -90,6 +92,8 @@ pub struct BatchExecutionContext {
     pub script_time: ScriptTimeLimit,
     /// Whether a script has met a locked slot, so that the batch waits until no slot is locked. Never encoded.
     pub has_met_lock: bool,
+    /// For how long scripts of the batch have let blocked clients go first. Never encoded.
+    pub yielded_ms: u16,
     /// How many clients besides the first have calls in the batch. If there are any, the leader refuses the batch where
     /// it would otherwise wait for a lock or for memory. Never encoded.
     pub other_clients: u16,

@@ -2,22 +2,23 @@
 //!
 //! Redis serves its waiters in the same step as the push. Here a waiter's pop is a write of its own, which its node
 //! sends only while the client is connected. So a later command on the key waits until those who were there before it
-//! have had their turn. Pushes never wait, which keeps a producer's latency at one commit. A script may do anything
-//! with the keys that it declares, so it waits for their clients.
+//! have had their turn. Pushes never wait, which keeps a producer's latency at one commit. A script waits at its
+//! leader, and only once it is about to take an item.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::entry::call::{LookupMode, RedisCall, RedisReply};
 use steadfast_state::permissions::AclCategory;
 use tokio::time::{Instant, timeout_at};
 
 use super::probes::run_probes;
 use super::queues::{PATIENCE, POLL_INTERVAL};
-use super::waiters::{KeyHash, hash_key};
+use super::waiters::{KeyHash, WaiterCensus, hash_key};
 use crate::keys::KeysHandle;
 
 /// The keys whose waiters go before a command.
@@ -53,7 +54,26 @@ fn competes_with_waiters(call: &RedisCall) -> bool {
                 | "XTRIM"
         ) || operation.name.starts_with("ZREM")
     };
-    is_about_items && (!operation.is_write() || takes()) || call.is_lua()
+    is_about_items && (!operation.is_write() || takes())
+}
+
+impl WaiterCensus {
+    /// Returns the probes of the clients that go before a script's call, if the script has yielded for so long already.
+    pub(crate) fn probes_before(&self, call: &RedisCall, yielded_ms: u16) -> Vec<RedisCall> {
+        let yielded = Duration::from_millis(yielded_ms.into());
+        if self.is_empty() || PATIENCE <= yielded || !call.is_write() || !competes_with_waiters(call) {
+            return Vec::new();
+        }
+        let now = Instant::now();
+        let keys = call.keys().map(|key| hash_key(call.db, key)).filter(|key| self.concerns(*key, false));
+        let mut probes = self.probes_awaited_at(keys.collect(), now.checked_sub(yielded).unwrap_or(now));
+        // Other keys may be in other shards.
+        probes.retain(|probe| probe.db == call.db && call.keys().any(|key| probe.keys().next() == Some(key)));
+        for probe in &mut probes {
+            probe.lookup_mode = LookupMode::Probe;
+        }
+        probes
+    }
 }
 
 impl<'a> KeysHandle<'a> {

@@ -63,6 +63,7 @@ const MANY_WATCHED: usize = REPORTS_READS - 1;
 const _: () = assert!(limits::TRANSACTION_ITEMS_MAX < MANY_WATCHED);
 /// Set in the flags of a batch that names the slots of a node group.
 const HAS_GROUP_SLOTS: u8 = 1 << 3;
+const IS_PIPELINE: u8 = 1 << 4;
 
 layout!(struct Condition { predicate, key });
 layout!(enum Predicate, "check" {
@@ -278,7 +279,9 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
     if has_release != 0 {
         let since = || watches().filter_map(|(_, since)| since);
         let has_slots = if options.group_slots.is_some() { HAS_GROUP_SLOTS } else { 0 };
-        (options.release, u8::from(options.is_transaction) | (options.reported_calls as u8) << 1 | has_slots).put(out);
+        let is_pipeline = if options.is_pipeline { IS_PIPELINE } else { 0 };
+        let flags = u8::from(options.is_transaction) | (options.reported_calls as u8) << 1 | has_slots | is_pipeline;
+        (options.release, flags).put(out);
         out.put_len16(since().count());
         since().for_each(|since| since.put(out));
         options.group_slots.iter().for_each(|slots| slots.put(out));
@@ -309,8 +312,9 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
         let flags: u8;
         (options.release, flags, since) = input.read()?;
         options.is_transaction = flags & 1 != 0;
+        options.is_pipeline = flags & IS_PIPELINE != 0;
         options.group_slots = (flags & HAS_GROUP_SLOTS != 0).then(|| input.read()).transpose()?;
-        options.reported_calls = match (flags & !HAS_GROUP_SLOTS) >> 1 {
+        options.reported_calls = match (flags & !(HAS_GROUP_SLOTS | IS_PIPELINE)) >> 1 {
             0 => ReportedCalls::None,
             1 => ReportedCalls::Audited,
             2 => ReportedCalls::All,

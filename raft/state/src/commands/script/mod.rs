@@ -48,6 +48,8 @@ use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView};
 use crate::limit::{NEEDS_FULL_RUN, NEEDS_LOCKED_KEYS, NEEDS_OTHER_SHARDS};
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 
+mod precedence;
+
 /// Redis's error for a request to kill a script while none runs.
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
 
@@ -201,6 +203,7 @@ pub struct ScriptScratchKeyspace {
     cursors: Option<Arc<ShardScanCursors>>,
     /// `None`: the node is alone, and has no subscribers.
     host: Option<Arc<ScriptHost>>,
+    turn: precedence::ScriptTurn,
 }
 
 impl ScriptScratchKeyspace {
@@ -395,6 +398,7 @@ impl ScriptScratchKeyspace {
         if call.is_locked_in(&self.keyspace) {
             return Err(self.locked_out());
         }
+        self.yield_to_blocked_clients(&call)?;
         if let CommandHandler::Nondeterministic(_) = operation.handler {
             // The script may catch its error, and must then find none of it applied.
             return Ok(self.run_atomically(|stage| stage.run_nondeterministic(&call)));
@@ -713,6 +717,7 @@ impl ScriptScratchKeyspace {
             let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
             for (at, call) in batch.calls().enumerate() {
                 stage.script_id = options.seed.wrapping_add(at as u64);
+                stage.turn = precedence::ScriptTurn::new(options, stage.written.len());
                 stage.reads = (options.reports_reads && call.is_lua()).then(BTreeSet::new);
                 let output = match options.script_time.trial_run_failure_of_call(at) {
                     Some(why) => why.clone().into(),
