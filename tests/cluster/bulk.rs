@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -500,7 +500,7 @@ fn relay_that_loses_an_answer(node: SocketAddr, words: &'static str) -> SocketAd
             if count == 0 || String::from_utf8_lossy(&buffer[..count]).contains(words) {
                 return client.shutdown(Shutdown::Both);
             }
-            io::Write::write_all(&mut client, &buffer[..count])?;
+            client.write_all(&buffer[..count])?;
         }
     };
     std::thread::spawn(move || {

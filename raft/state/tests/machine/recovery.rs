@@ -126,7 +126,7 @@ fn scheduled_flush_matches_golden_bytes_and_lasts_until_it_ends_or_a_restore_beg
 #[test]
 fn flushed_slots_match_golden_bytes_and_last_as_long_as_their_flush() {
     let part = |time, first, last| {
-        let [first, last] = [first, last].map(|number| steadfast_codec::types::Slot::new(number).unwrap());
+        let [first, last] = [first, last].map(|number| Slot::new(number).unwrap());
         MetaCommand::EndFlushIn { time: LogTime(time), slots: std::iter::once(first..=last).collect() }
     };
     assert_eq!(part(9, 1, 2).to_bytes(), unhex("20 0000000000000009 0001 0001 0002"));
