@@ -182,6 +182,55 @@ fn an_idempotency_key_makes_no_import_fail_and_leaves_room_for_other_records() {
     });
 }
 
+/// Runs `test` with a node that keeps idempotency records for 10 s, once an import with the idempotency key `filler` has
+/// taken all room for those of imports.
+fn without_room_for_records(filler: &str, test: impl AsyncFnOnce(Node)) {
+    let idempotency_ttl = Duration::from_secs(10);
+    let settings = NodeTuning { memory_bytes_max: Some(1 << 20), idempotency_ttl, ..NodeTuning::default() };
+    crate::resp::tests::with_configured_node(1, Default::default(), settings, async |node| {
+        let lines = Vec::from_iter((0..300).map(|number| format!(r#"{{"key": "k{number}", "value": "v"}}"#)));
+        let lines = Vec::from_iter(lines.iter().map(String::as_str));
+        let response = send_import(&node, 2, ("idempotency-key", filler), &lines).await;
+        assert_eq!(response.headers()["steadfast-import-unrecorded"], "no-room");
+        test(node).await;
+    });
+}
+
+/// Imports the key `plain`, and returns what the response says of keys without a record.
+async fn import_plain(node: &Node, idempotency_key: &str) -> Option<HeaderValue> {
+    let response = send_import(node, 2, ("idempotency-key", idempotency_key), &LINES_OF_EACH_KIND[..1]).await;
+    response.headers().get("steadfast-import-unrecorded").cloned()
+}
+
+#[test]
+fn a_repeated_import_that_finds_room_says_that_its_first_attempt_found_none() {
+    for filler in ["other", "job"] {
+        without_room_for_records(filler, async |node| {
+            sleep(Duration::from_secs(6)).await;
+            assert!(import_plain(&node, "job").await.is_some());
+            // The filler's records expire meanwhile.
+            sleep(Duration::from_secs(6)).await;
+            run_command(&node, "SET plain newer").await;
+            assert_eq!(import_plain(&node, "job").await, Some(HeaderValue::from_static("earlier")), "{filler}");
+            for _ in 0..2 {
+                assert_eq!(import_plain(&node, "unrelated").await, None);
+            }
+        });
+    }
+}
+
+// See Known faults.
+#[test]
+#[should_panic(expected = "a repeat keeps a newer write")]
+fn known_fault_a_repeated_import_stores_a_key_without_a_record_again() {
+    without_room_for_records("other", async |node| {
+        import_plain(&node, "job").await;
+        run_command(&node, "SET plain newer").await;
+        import_plain(&node, "job").await;
+        assert_eq!(run_command(&node, "STRLEN plain").await, RedisReply::Integer(5), "a repeat keeps a newer write");
+    });
+}
+
 /// Sends lines again, and returns the keys of which the response says that they are in doubt.
 async fn doubts_of_resent(node: &Node, revisions: &str, lines: &[&str]) -> serde_json::Value {
     let response = send_import(node, 2, ("steadfast-import-since", revisions), lines).await;
