@@ -101,6 +101,36 @@ impl Node {
         Ok(key.for_part(self.caller_identity()?.as_bytes()))
     }
 
+    /// Leaves one record which says that some [parts](IdempotencyKey::for_part) under `key` get none. It may take more
+    /// room than theirs, and lasts from the latest call.
+    pub fn note_unrecorded_parts<'a>(
+        &'a self,
+        key: &'a IdempotencyKey,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            // Only a higher sequence renews a record.
+            let note = IdempotencyKey { sequence: self.wall_ms().max(1), is_of_part: false, ..key.clone() };
+            self.with_full_rights().take_idempotency_key(note, None, deadline).await.map(drop)
+        })
+    }
+
+    /// Returns whether the record of [`Self::note_unrecorded_parts`] is there.
+    pub fn has_unrecorded_parts<'a>(
+        &'a self,
+        key: &'a IdempotencyKey,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<bool, RequestError>> {
+        Box::pin(async move {
+            // That record refuses the lower sequence. What an earlier question has left does not.
+            let question = IdempotencyKey { sequence: 0, is_of_part: true, ..key.clone() };
+            match self.with_full_rights().take_idempotency_key(question, None, deadline).await {
+                Err(RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::TableFull))) => Ok(false),
+                taken => taken.map(|is_taken| !is_taken),
+            }
+        })
+    }
+
     /// Returns whether the caller may bring about an effect that is in no log, such as a message. Of the attempts with
     /// this handle's idempotency key and the same `words`, at most one may. The record of that is in the shard of
     /// `beside`, which all attempts must name alike.
@@ -121,22 +151,33 @@ impl Node {
                 hash.update(word);
             }
             let text = Bytes::copy_from_slice(&hash.finalize());
-            let beside = beside.unwrap_or_else(|| Key::try_from(text.clone()).expect("a hash is short"));
-            let idempotency_key = Some(IdempotencyKey { text, sequence: 0, item: u32::MAX, is_of_part: false });
-            let node = self.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
-
-            // The request changes nothing. It differs in each attempt, so the record of the first refuses the others.
-            let predicate = Predicate::RevisionIs(Revision(runtime::task_rng().random()));
-            let conditions = vec![Condition { key: beside, predicate }];
-            let mut request = WriteRequest::transaction(conditions, Vec::new(), Vec::new(), 0);
-            Box::pin(node.add_modifiers(&mut request, deadline)).await?;
-            let response = self.inner.router.send(&request, ForwardingMode::Proxy, deadline).await?;
-            node.count_idempotency_record(&request, &response.body);
-            match check_modifiers_held(&request, &response.body) {
-                Err(RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::KeyReused))) => Ok(false),
-                checked => checked.map(|()| true),
-            }
+            let key = IdempotencyKey { text, sequence: 0, item: u32::MAX, is_of_part: false };
+            self.take_idempotency_key(key, beside, deadline).await
         })
+    }
+
+    /// Sends a request that changes nothing but leaves a record for `key`, whose text must be a hash. The record is in
+    /// the shard of `beside`, or else of that hash. Returns false if another request's record has refused it.
+    async fn take_idempotency_key(
+        &self,
+        key: IdempotencyKey,
+        beside: Option<Key>,
+        deadline: Instant,
+    ) -> Result<bool, RequestError> {
+        let beside = beside.unwrap_or_else(|| Key::try_from(key.text.clone()).expect("a hash is short"));
+        let node = self.with_modifiers(WriteModifiers { idempotency_key: Some(key), ..WriteModifiers::default() });
+
+        // The request differs in each attempt, so the record of the first refuses the others, unless it is of a part.
+        let predicate = Predicate::RevisionIs(Revision(runtime::task_rng().random()));
+        let conditions = vec![Condition { key: beside, predicate }];
+        let mut request = WriteRequest::transaction(conditions, Vec::new(), Vec::new(), 0);
+        Box::pin(node.add_modifiers(&mut request, deadline)).await?;
+        let response = self.inner.router.send(&request, ForwardingMode::Proxy, deadline).await?;
+        node.count_idempotency_record(&request, &response.body);
+        match check_modifiers_held(&request, &response.body) {
+            Err(RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::KeyReused))) => Ok(false),
+            checked => checked.map(|()| true),
+        }
     }
 
     /// Adds the modifiers of this handle to a request. A batch's options must not be filled in yet.

@@ -163,12 +163,13 @@ pub(super) async fn run_import(
     let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
     let staging_id = node.cluster_has(Feature::StagedImports).then_some(staging_id);
     // The cordon of a restore keeps all newer writes out.
-    let guard = if params.restore_attempt.is_some() {
+    let mut guard = if params.restore_attempt.is_some() {
         RepeatGuard::None
     } else {
         RepeatGuard::of_request(node, &head.headers, params.if_absent)
             .map_err(|problem| ImportFailure { problem, lines: 0 })?
     };
+    guard.find_earlier_gap(node, params.timeout).await;
     let mut import = ImportJob {
         node,
         params,

@@ -5,12 +5,12 @@
 //! instead. A key with a higher revision was written by that request or after it began. Revisions cannot serve an
 //! idempotency key too: programs send one key with all requests of a job, whose later imports must replace keys.
 //!
-//! Neither guard makes an import fail. Where one falls short, the response says so.
+//! Neither guard makes an import fail. Where one falls short, the response says so. That response may be lost, so before
+//! the first key is stored without a record, one record notes this for all later imports with the idempotency key. They
+//! only warn, and still replace keys, since nothing tells a repeat from the job's next import.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
@@ -25,14 +25,15 @@ use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::Node;
 use steadfast_service::modifiers::IdempotencyKey;
 use steadfast_state::entry::call::RedisCall;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::http::modifiers::parse_idempotency_key;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 
-/// How long a shard may take to tell its revision: longer than a failover. An import may not need one that is down.
-const REVISION_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long a guard waits for a shard: longer than a failover. An import may not need one that is down.
+const SHARD_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Most names in each list of doubts: more than a request of `steadfast import` has keys.
 const DOUBTED_KEYS_MAX: usize = 10_000;
 const DOUBTED_KEY_BYTES_MAX: usize = 1 << 10;
@@ -52,8 +53,10 @@ pub(super) struct LineRecords {
     request_key: IdempotencyKey,
     /// A hash of the lines of each key that is being stored.
     hashes: BTreeMap<Key, u64>,
-    /// Whether a key was stored without a record, for lack of room.
-    has_gaps: Arc<AtomicBool>,
+    /// Set before the first key is stored without a record, for lack of room.
+    gap: Arc<OnceCell<()>>,
+    /// Whether an earlier import with this idempotency key has stored such keys.
+    has_earlier_gap: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -87,7 +90,12 @@ impl RepeatGuard {
                 .callers_idempotency_key(&key)
                 .map_err(|error| request_error_to_problem(&error, RequestKind::Write, &node.status().cluster()))?;
             let request_key = key.for_part(&[u8::from(if_absent)]);
-            return Ok(Self::Records(LineRecords { request_key, hashes: BTreeMap::new(), has_gaps: Arc::default() }));
+            return Ok(Self::Records(LineRecords {
+                request_key,
+                hashes: BTreeMap::new(),
+                gap: Arc::default(),
+                has_earlier_gap: false,
+            }));
         }
         let is_resent = can_guard && !if_absent && !asks_for_revisions(headers);
         let Some(since) = headers.get(header::IMPORT_SINCE).filter(|_| is_resent) else { return Ok(Self::None) };
@@ -95,6 +103,15 @@ impl RepeatGuard {
             ErrorCode::BadParameter.with_detail(format!("the header {} is malformed: {error}", header::IMPORT_SINCE))
         })?;
         Ok(Self::Since(ShardRevisions { by_slot, doubts: Arc::default() }))
+    }
+
+    /// Asks whether earlier imports have stored keys without a record. This must precede the import's own writes.
+    pub(super) async fn find_earlier_gap(&mut self, node: &Node, timeout: Duration) {
+        let Self::Records(records) = self else { return };
+        match node.has_unrecorded_parts(&records.request_key, deadline_for_shard(timeout)).await {
+            Ok(has_gap) => records.has_earlier_gap = has_gap,
+            Err(error) => tracing::debug!(%error, "an import cannot tell whether an earlier one lacked records"),
+        }
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -105,7 +122,8 @@ impl RepeatGuard {
     pub(super) fn why_unrecorded(&self) -> Option<&'static str> {
         match self {
             Self::Unrecorded(why) => Some(*why),
-            Self::Records(records) => records.has_gaps.load(Relaxed).then_some("no-room"),
+            Self::Records(records) if records.has_earlier_gap => Some("earlier"),
+            Self::Records(records) => records.gap.initialized().then_some("no-room"),
             Self::None | Self::Since(_) => None,
         }
     }
@@ -148,8 +166,15 @@ impl LineRecords {
         self.request_key.for_part(&[&hash.to_be_bytes()[..], key.sort_key()].concat())
     }
 
-    pub(super) fn note_gap(&self) {
-        self.has_gaps.store(true, Relaxed);
+    /// Notes that keys are about to be stored without a record. All their writes wait for the one note.
+    pub(super) async fn note_gap(&self, node: &Node, deadline: Instant) {
+        let note = async {
+            let deadline = deadline_for_shard(deadline.saturating_duration_since(Instant::now()));
+            if let Err(error) = node.note_unrecorded_parts(&self.request_key, deadline).await {
+                tracing::debug!(%error, "a repeat of an import will not learn that it lacked records");
+            }
+        };
+        self.gap.get_or_init(|| note).await;
     }
 }
 
@@ -189,7 +214,7 @@ pub(super) fn asks_for_revisions(headers: &HeaderMap) -> bool {
 
 /// Returns the present [`ShardRevisions`] as the value of a header.
 pub(super) async fn read_revisions(node: &Node, timeout: Duration) -> HeaderValue {
-    let (node, deadline) = (node.with_full_rights(), Instant::now() + REVISION_WAIT_MAX.min(timeout / 2));
+    let (node, deadline) = (node.with_full_rights(), deadline_for_shard(timeout));
     let mut reads = Vec::new();
     for slot in first_slots_of_ranges(&node) {
         reads.push(read_revision(&node, slot, deadline));
@@ -197,6 +222,11 @@ pub(super) async fn read_revisions(node: &Node, timeout: Duration) -> HeaderValu
     let revisions = BTreeMap::from_iter(join_all(reads).await);
     let text = serde_json::to_string(&revisions).expect("numbers become JSON");
     HeaderValue::try_from(text).expect("it is printable")
+}
+
+/// Leaves at least half of `timeout` to the import itself.
+fn deadline_for_shard(timeout: Duration) -> Instant {
+    Instant::now() + SHARD_WAIT_MAX.min(timeout / 2)
 }
 
 fn first_slots_of_ranges(node: &Node) -> Vec<Slot> {

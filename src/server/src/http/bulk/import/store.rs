@@ -296,7 +296,7 @@ impl ImportWriter<'_> {
                 if recorded.as_ref().err() != Some(&no_room) {
                     return recorded;
                 }
-                records.note_gap();
+                Box::pin(records.note_gap(self.node, self.deadline)).await;
                 Box::pin(self.write(request)).await
             }
             RepeatGuard::Since(since) => Box::pin(self.write_unless_newer(key, request, since)).await,
