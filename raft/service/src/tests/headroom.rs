@@ -51,6 +51,13 @@ fn replica(host: &SimHost) -> Shard {
     host.node.inner.replicas.get(SHARD).expect("every host has one")
 }
 
+/// Lets a long time pass without simulating its heartbeats. The nodes run for its last seconds, and so act on it.
+async fn skip(time: Duration) {
+    let running = 5 * limits::MEMORY_POLL_INTERVAL;
+    tokio::time::advance(time - running).await;
+    sleep(running).await;
+}
+
 /// Returns how long it takes until `reader` has applied ten writes.
 async fn time_of_ten_writes(leader: &SimHost, reader: &SimHost) -> Duration {
     let began = Instant::now();
@@ -135,7 +142,7 @@ fn first_copy_keeps_its_mark_for_as_long_as_the_stream_reports_it() {
         sleep(Duration::from_secs(30)).await;
         let job = Job { kind: JobKind::Standby, place: "cluster 1".to_owned(), keep_ms: None, is_archived: false };
         hosts[follower].node.admin().report_copy(job, LogTime(0), Instant::now() + PATIENCE).await.expect("all are up");
-        sleep(Duration::from_secs(585)).await;
+        skip(Duration::from_secs(585)).await;
         assert_eq!(count_keepers(), 3, "the stream has been silent for less than ten minutes");
         sleep(Duration::from_secs(30)).await;
         assert_eq!(count_keepers(), 0);
