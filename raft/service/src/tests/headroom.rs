@@ -2,13 +2,19 @@
 
 use std::cell::Cell;
 
-use steadfast_codec::types::LogTime;
+use steadfast_backup::reader::BackupReader;
+use steadfast_codec::types::{LogTime, Slot};
 use steadfast_raft::replica::Shard;
+use steadfast_state::commands::following::SortKeyRange;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::jobs::{Job, JobKind};
+use steadfast_state::keyspace::checkpoints::MAIN_CHECKPOINT;
 
+use super::loans::become_standby;
 use super::sessions::run;
 use super::*;
 use crate::admin::backup::BackupKind;
+use crate::admin::follow::FollowRequest;
 
 const LIMIT_BYTES: u64 = 16 << 20;
 /// Leaves 64 KiB before the reserve.
@@ -146,6 +152,50 @@ fn first_copy_keeps_its_mark_for_as_long_as_the_stream_reports_it() {
         assert_eq!(count_keepers(), 3, "the stream has been silent for less than ten minutes");
         sleep(Duration::from_secs(30)).await;
         assert_eq!(count_keepers(), 0);
+    });
+}
+
+/// Founds a cluster of one host, and sets and holds a mark, as a switch does before it closes the cluster.
+async fn found_and_hold_a_mark(hosts: &[SimHost]) -> u64 {
+    bootstrap_one_shard(hosts).await;
+    sleep(Duration::from_secs(3)).await;
+    let (admin, deadline) = (hosts[0].node.admin(), Instant::now() + PATIENCE);
+    let kind = BackupKind::Marked { previous: None, is_whole: true };
+    let mut backup = admin.begin_backup(kind, deadline).await.expect("it is up");
+    let mut reader = BackupReader::new(false);
+    while let Some(chunk) = backup.next_chunk().await.expect("it is up") {
+        reader.feed(&chunk).expect("the file is sound");
+    }
+    let mark = reader.finish().expect("the file is whole").summary.mark.expect("it has one").id;
+    assert_eq!(admin.follow(FollowRequest::HoldMark(mark), deadline).await, Ok(RedisReply::Integer(1)));
+    mark
+}
+
+#[test]
+fn interrupted_switch_keeps_its_mark_until_a_stream_back_replaces_the_keys() {
+    with_hosts(1, |hosts, _| async move {
+        let mark = found_and_hold_a_mark(&hosts).await;
+        let (node, marks) = (&hosts[0].node, &hosts[0].node.inner.replicas.marks);
+        become_standby(&hosts[0]).await;
+        skip(Duration::from_secs(3_600)).await;
+        assert!(marks.content_at(SHARD, mark).is_some(), "a repeat would copy all keys");
+
+        let slots = [Slot::new(0).unwrap()..=Slot::new(Slot::COUNT - 1).unwrap()];
+        let checkpoint = RedisCall::set_checkpoint(MAIN_CHECKPOINT, "copying".into(), None);
+        let copy = FollowRequest::Replay(vec![checkpoint, RedisCall::clear_range(&slots, &SortKeyRange::default())]);
+        let reply = node.admin().follow(copy, Instant::now() + PATIENCE).await.expect("it is up");
+        assert!(reply.failure().is_none(), "{reply:?}");
+        sleep(3 * limits::MEMORY_POLL_INTERVAL).await;
+        assert_eq!(marks.time_since_last(), None, "the mark retains the replaced keys");
+    });
+}
+
+#[test]
+fn switch_that_never_closes_the_cluster_loses_its_mark() {
+    with_hosts(1, |hosts, _| async move {
+        found_and_hold_a_mark(&hosts).await;
+        skip(Duration::from_secs(3_600)).await;
+        assert_eq!(hosts[0].node.inner.replicas.marks.time_since_last(), None);
     });
 }
 

@@ -66,7 +66,7 @@ async fn fill(host: &SimHost, prefix: &str) -> usize {
     refused
 }
 
-async fn become_standby(host: &SimHost) {
+pub(super) async fn become_standby(host: &SimHost) {
     let calls = vec![RedisCall::set_checkpoint(PROMOTION_CHECKPOINT, "marker".into(), None)];
     for request in [FollowRequest::Load { attempt: None, calls }, FollowRequest::HandOver("marker".into())] {
         assert_eq!(host.node.admin().follow(request, Instant::now() + PATIENCE).await, Ok(RedisReply::Done));
