@@ -263,7 +263,8 @@ pub(crate) async fn run_namespace_and_evict_loop(inner: Arc<NodeInner>) {
         push_namespaces_to_led_shards(&inner).await;
         push_restore_cordon_to_led_shards(&inner).await;
         inner.replicas.request_evictions();
-        let expired = inner.replicas.marks.take_expired(MemoryHeadroom(inner.ctx.io.memory));
+        let is_closed = table.cluster_map().restore_cordon().is_following();
+        let expired = inner.replicas.marks.take_expired(MemoryHeadroom(inner.ctx.io.memory), is_closed);
         if !(expired.0.is_empty() && expired.1.is_empty()) {
             inner.ctx.io.disk.io_thread_mode().drop_in_background(expired);
         }

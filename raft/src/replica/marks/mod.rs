@@ -38,7 +38,7 @@ const MARKS_PER_SHARD_MAX: usize = 8;
 const AGE_MAX: Duration = Duration::from_secs(600);
 /// How long a mark may keep a state that slows writes down, or more notes than there is memory left for writes.
 const AGE_MAX_IF_SHORT: Duration = Duration::from_secs(20);
-/// How long a switch may hold a mark. It closes the cluster at once, and from then on the mark does not grow.
+/// How long a switch may hold a mark unless it has closed the cluster, after which the mark hardly grows.
 const HOLD_MAX: Duration = Duration::from_secs(60);
 /// The written keys since a mark may retain this much more than the shard holds, which is what a state would retain.
 const EXTRA_BYTES_MAX: u64 = 8 << 20;
@@ -116,8 +116,7 @@ impl WriteJournal {
     fn finish<'a>(mut self, kept: &'a mut [KeptMark], state: &ShardStateMachine) -> Vec<&'a mut KeptMark> {
         self.written.finish(state);
         let written = Arc::new(self.written);
-        let waits = |it: &&mut KeptMark| matches!(&it.continuation, Continuation::Journal(its) if Arc::ptr_eq(its, &self.token));
-        let mut waiting: Vec<_> = kept.iter_mut().filter(waits).collect();
+        let mut waiting: Vec<_> = kept.iter_mut().filter(|it| it.waits_for(&self.token)).collect();
         waiting.iter_mut().for_each(|it| it.written_since.push(Arc::clone(&written)));
         waiting
     }
@@ -245,7 +244,7 @@ impl KeptMarks {
     }
 
     /// Keeps a mark and those that continue it, whatever they cost, until their reader has gone past them or
-    /// `HOLD_MAX` is over. Returns the shards of which this node has the mark.
+    /// `end_holds` lets them go. Returns the shards of which this node has the mark.
     pub fn hold(&self, mark: u64) -> Vec<ShardId> {
         let mut kept = self.0.lock();
         for held in kept.iter_mut().filter(|it| it.mark.id == mark || it.mark.previous == Some(mark)) {
@@ -262,16 +261,19 @@ impl KeptMarks {
     ///
     /// A full cache always slows writes beside a state, and its reader may take minutes for a copy of all keys. The
     /// journal must outlast that, or every next file would have all keys again.
-    pub fn take_expired(&self, headroom: MemoryHeadroom) -> (Vec<KeptMark>, Vec<MarkContent>) {
+    ///
+    /// A cluster `is_closed` while it takes no writes of clients because it follows another.
+    pub fn take_expired(&self, headroom: MemoryHeadroom, is_closed: bool) -> (Vec<KeptMark>, Vec<MarkContent>) {
         let mut kept = self.0.lock();
         if kept.is_empty() {
             return (Vec::new(), Vec::new());
         }
+        end_holds(&mut kept, is_closed);
         let are_states_costly = headroom.slows_writes();
         let blamed = headroom.resident_bytes_to_blame();
         let is_expired = |it: &mut KeptMark| {
-            let has_state = it.shard != ShardId::META && it.later_state().is_some();
-            let is_costly = are_states_costly && has_state || !headroom.has_room_for(it.noted_bytes().max(1));
+            let is_costly =
+                are_states_costly && it.has_state_with_keys() || !headroom.has_room_for(it.noted_bytes().max(1));
             let is_old =
                 if is_costly { AGE_MAX_IF_SHORT < it.kept_at.elapsed() } else { AGE_MAX < it.wanted_at.elapsed() };
             !it.is_held() && (is_old || Some(it.resident_bytes) <= blamed)
@@ -280,6 +282,25 @@ impl KeptMarks {
         // A reader that is still copying has a view of its own.
         let old = kept.iter_mut().filter(|it| are_states_costly && AGE_MAX_IF_SHORT < it.kept_at.elapsed());
         (expired, old.filter_map(|it| it.content.take()).collect())
+    }
+}
+
+/// Ends the holds that are older than [`HOLD_MAX`], unless the repeat of an interrupted switch may need them.
+///
+/// The cluster stays closed after the switch, as a standby. A stream back to it begins by clearing keys, so the marks
+/// then keep a state, and would retain all that the stream replaces.
+fn end_holds(kept: &mut [KeptMark], is_closed: bool) {
+    let awaits_repeat = is_closed && !kept.iter().any(|it| it.is_held() && it.has_state_with_keys());
+    let has_lost_journal = |mark: &KeptMark| {
+        let Continuation::Journal(token) = &mark.continuation else { return false };
+        Arc::strong_count(token) == kept.iter().filter(|it| it.waits_for(token)).count()
+    };
+    let is_over = |it: &KeptMark| {
+        it.held_at.is_some_and(|at| HOLD_MAX <= at.elapsed()) && (!awaits_repeat || has_lost_journal(it))
+    };
+    let are_over: Vec<_> = kept.iter().map(is_over).collect();
+    for (mark, is_over) in kept.iter_mut().zip(are_over) {
+        mark.held_at.take_if(|_| is_over);
     }
 }
 
@@ -298,7 +319,15 @@ fn take_useless(kept: &mut Vec<KeptMark>, shard: ShardId, mark: Mark) -> (Vec<Ke
 
 impl KeptMark {
     fn is_held(&self) -> bool {
-        self.held_at.is_some_and(|at| at.elapsed() < HOLD_MAX)
+        self.held_at.is_some()
+    }
+
+    fn waits_for(&self, journal_token: &Arc<AtomicU64>) -> bool {
+        matches!(&self.continuation, Continuation::Journal(token) if Arc::ptr_eq(token, journal_token))
+    }
+
+    fn has_state_with_keys(&self) -> bool {
+        self.shard != ShardId::META && self.later_state().is_some()
     }
 
     fn noted_bytes(&self) -> u64 {
