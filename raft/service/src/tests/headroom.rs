@@ -598,3 +598,39 @@ fn slowed_commits_across_shards_keep_their_pace_and_let_other_writes_through() {
         assert!(write_took < Duration::from_secs(1), "{write_took:?}");
     });
 }
+
+// See Known faults: only the step that unlocks the slots passes a pause, and not the pieces before it.
+#[test]
+#[should_panic(expected = "a read does not wait for the pauses between a commit's pieces")]
+fn known_fault_a_slowed_commit_of_several_pieces_keeps_reads_waiting() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let leader = &hosts[bootstrap_one_shard(&hosts).await.0];
+        sleep(Duration::from_secs(3)).await;
+        let _view = replica(leader).read_applied_state().state.clone();
+        RESIDENT_BYTES.set(NEARLY_FULL_BYTES);
+        let value = Value::try_from(Bytes::from(vec![7; 400 << 10])).unwrap();
+        let put = |name: &'static str| KeyCommand::Put {
+            key: Key::try_from(Bytes::from(name)).unwrap(),
+            value: value.clone(),
+            ttl: None,
+        };
+        let puts = WriteRequest::transaction(Vec::new(), Vec::from(["a", "b", "c"].map(put)), Vec::new(), 0);
+        let commit = leader.node.inner.router.write_across_shards(&puts, Instant::now() + PATIENCE);
+        let reads = async {
+            let (mut longest, mut is_stored) = (Duration::ZERO, false);
+            let end = Instant::now() + PATIENCE;
+            while !is_stored && Instant::now() < end {
+                sleep(Duration::from_millis(20)).await;
+                let began = Instant::now();
+                is_stored = get_value(leader, "a").await.is_some();
+                longest = longest.max(began.elapsed());
+            }
+            longest
+        };
+        let (committed, longest) = tokio::join!(commit, reads);
+        RESIDENT_BYTES.set(0);
+        committed.expect("it is slowed, not refused");
+        assert!(longest < Duration::from_millis(100), "a read does not wait for the pauses between a commit's pieces");
+    });
+}
