@@ -11,7 +11,7 @@ use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_sys::memory::ProcessMemory;
 use tokio::time::{Instant, sleep};
 
-use super::cross_shard::{call, parse};
+use super::cross_shard::{call, leader_of, parse, shard_of};
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy, put};
 use super::{PATIENCE, SHARD, SimHost, SimHostOptions, SimNetwork, bootstrap_one_shard, start_fresh_host, with_hosts};
 use crate::admin::backup::BackupKind;
@@ -164,33 +164,54 @@ fn a_replica_that_catches_up_has_nothing_evicted_for_keys_that_are_gone_already(
     });
 }
 
-/// Its process is briefly large while its replica still has a size that the shard had long ago.
+/// The keys of [`be_large_while_catching_up`] begin with this, and so are in one shard.
+const TAG: &str = "{tag}";
+
+/// Makes the process of `follower` briefly large while its replica still has a size that the shard had long ago.
+async fn be_large_while_catching_up(hosts: &[SimHost], leader: usize, follower: usize) {
+    let (leader, slow) = (&hosts[leader], &hosts[follower].node.inner.replicas);
+    // While the follower waits for its turn to make room, it pauses for 50 ms after each write.
+    let turn = slow.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
+    SHORT_HOST.set(Some(follower));
+    sleep(Duration::from_millis(200)).await;
+    for number in 0..100 {
+        put(leader, &format!("{TAG} {number}"), vec![7; 52_000].into(), None).await.expect("the others have room");
+    }
+    sleep(Duration::from_millis(500)).await;
+    assert!(slow.state_bytes() + MIB / 2 < leader.node.inner.replicas.state_bytes(), "the follower lags");
+    assert_eq!(leader.node.status().removed_key_counts().evicted, 0, "the keys fit");
+    drop(turn);
+    sleep(Duration::from_millis(10)).await;
+    SHORT_HOST.set(None);
+    sleep(Duration::from_secs(10)).await;
+}
+
 #[test]
 fn a_node_that_catches_up_does_not_limit_the_cache_to_an_earlier_size() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_lending_hosts(&fabric).await;
         let (leader, follower) = bootstrap_one_shard(&hosts).await;
-        let (leader, slow) = (&hosts[leader], &hosts[follower].node.inner.replicas);
-        let set = leader.node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE);
-        assert_eq!(set.await, Ok(true));
+        let settings = hosts[leader].node.settings();
+        assert_eq!(settings.set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE).await, Ok(true));
         sleep(Duration::from_secs(10)).await;
+        be_large_while_catching_up(&hosts, leader, follower).await;
+        assert_eq!(hosts[leader].node.status().removed_key_counts().evicted, 0);
+        assert_eq!(hosts[follower].node.inner.replicas.capacity.bytes_max(), Some(OWN_BYTES + LENDABLE_BYTES));
+    });
+}
 
-        // While the follower waits for its turn to make room, it pauses for 50 ms after each write.
-        let turn = slow.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
-        SHORT_HOST.set(Some(follower));
-        sleep(Duration::from_millis(200)).await;
-        for number in 0..100 {
-            put(leader, &format!("key {number}"), vec![7; 52_000].into(), None).await.expect("the others have room");
-        }
-        sleep(Duration::from_millis(500)).await;
-        assert!(slow.state_bytes() + MIB / 2 < leader.node.inner.replicas.state_bytes(), "the follower lags");
-        drop(turn);
-        sleep(Duration::from_millis(10)).await;
-        SHORT_HOST.set(None);
-
+// See Known faults: a node counts as catching up only while all its replicas do.
+#[test]
+#[should_panic(expected = "nothing is evicted for a replica that catches up")]
+fn known_fault_a_node_whose_last_replica_catches_up_makes_the_cache_evict() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_lending_hosts(&fabric).await;
+        bootstrap_with_policy(&hosts, EvictionPolicy::AllKeysLru).await;
         sleep(Duration::from_secs(10)).await;
-        assert_eq!(leader.node.status().removed_key_counts().evicted, 0);
-        assert_eq!(slow.capacity.bytes_max(), Some(OWN_BYTES + LENDABLE_BYTES));
+        let leader = leader_of(&hosts, shard_of(&hosts, TAG));
+        be_large_while_catching_up(&hosts, leader, (leader + 1) % 3).await;
+        let evicted = hosts[leader].node.status().removed_key_counts().evicted;
+        assert_eq!(evicted, 0, "nothing is evicted for a replica that catches up");
     });
 }
 
