@@ -93,6 +93,27 @@ fn a_pop_behind_a_push_leaves_the_item_to_a_client_that_waits_at_another_node() 
     });
 }
 
+// See Known faults: a pop asks whether an item awaits a blocked client only before its node sends it.
+#[test]
+#[should_panic(expected = "a pop has taken a blocked client's item")]
+fn known_fault_a_pop_that_is_on_its_way_takes_the_item_of_a_blocked_client() {
+    with_nodes(3, 1, async |nodes| {
+        let leader = nodes.leader(0);
+        let far = (leader + 1) % 3;
+        nodes.network.set_link_delay(&format!("m{far}"), &format!("m{leader}"), 4 * APART);
+        let _waiting = nodes.block(far, "BLPOP q 0").await;
+        sleep(16 * APART).await;
+        // The pop finds the list empty after one delay, and reaches the leader after two.
+        let push = async {
+            sleep(6 * APART).await;
+            nodes.ask(leader, "RPUSH q item1").await
+        };
+        let (popped, pushed) = tokio::join!(nodes.ask(far, "LPOP q"), push);
+        assert_eq!(pushed, ":1");
+        assert_eq!(popped, "$-1", "a pop has taken a blocked client's item");
+    });
+}
+
 #[test]
 fn a_client_of_several_keys_leaves_an_item_to_an_earlier_client() {
     with_nodes(3, 1, async |nodes| {
