@@ -86,6 +86,12 @@ class Deployment:
         await_condition("the pods to stop", lambda: not set(pods) & set(self.kubelet.nodes().values()))
         self.kubelet.held = set()
 
+    def hold_down(self, *numbers: int) -> None:
+        self.kubelet.held = {f"steadfast-{number}" for number in numbers}
+        # kubectl may wait for ever, if a new pod takes the name.
+        self.run("kubectl delete pod --wait=false " + " ".join(self.kubelet.held))
+        await_condition("the pods to stop", lambda: self.kubelet.held.isdisjoint(self.kubelet.nodes()))
+
     @contextlib.contextmanager
     def load(self) -> Iterator[None]:
         """Writes all the while, and then checks that each acknowledged key is there."""
@@ -227,16 +233,10 @@ def life(it: Deployment) -> None:
 
 
 def upgrade_beside_an_outage(it: Deployment) -> None:
-    def hold_down(*numbers: int) -> None:
-        it.kubelet.held = {f"steadfast-{number}" for number in numbers}
-        # kubectl may wait for ever, if a new pod takes the name.
-        it.run("kubectl delete pod --wait=false " + " ".join(it.kubelet.held))
-        await_condition("the pods to stop", lambda: it.kubelet.held.isdisjoint(it.kubelet.nodes()))
-
     it.helm()
     it.await_cluster("installed", 3)
     with it.load():
-        hold_down(0)
+        it.hold_down(0)
         running = it.kubelet.nodes()
         it.helm("service.annotations.restarts=nothing")
         with contextlib.suppress(AssertionError):
@@ -247,15 +247,44 @@ def upgrade_beside_an_outage(it: Deployment) -> None:
         it.helm("settings.log_format=json")
         it.await_cluster("upgraded once the pod was back", 3)
         # As after an upgrade to a wrong image.
-        hold_down(2)
+        it.hold_down(2)
         it.helm("settings.log_format=text")
         it.kubelet.held = set()
         it.await_cluster("upgraded from the pod that was down", 3)
-    hold_down(0, 1)
+    it.hold_down(0, 1)
     it.helm("settings.log_format=json")
     it.kubelet.held = set()
     it.await_cluster("upgraded without a majority", 3)
     it.check_keys()
+
+
+@contextlib.contextmanager
+def known_fault(message: str) -> Iterator[None]:
+    """Expects the assertion with this message to fail. See Known faults."""
+    try:
+        yield
+    except AssertionError as failure:
+        if str(failure) != message:
+            raise
+        print(f"failed as expected: {message}", flush=True)
+    else:
+        raise AssertionError(f"no longer fails, so take it off the page Known faults: {message}")
+
+
+def known_fault_restart_beside_an_outage(it: Deployment) -> None:
+    it.helm()
+    it.await_cluster("installed", 3)
+    it.hold_down(0)
+    majority = list(it.kubelet.nodes().values())
+    it.run("kubectl rollout restart statefulset steadfast")
+    deadline = time.monotonic() + 15
+    while time.monotonic() < deadline and not any(pod.deleted.is_set() for pod in majority):
+        time.sleep(0.2)
+    message = "a restart has stopped a pod that the majority needs"
+    with known_fault(message):
+        assert not any(pod.deleted.is_set() for pod in majority), message
+    it.kubelet.held = set()
+    it.await_cluster("restarted once the pod was back", 3)
 
 
 def several_survivors(it: Deployment) -> None:
