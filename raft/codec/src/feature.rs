@@ -209,8 +209,6 @@ features! {
         RepliesAtDecision,
         /// A scheduled flush runs shard by shard if one is unavailable.
         PartialFlushes,
-        /// A consumer's read or claim that finds nothing is recorded in its stream.
-        RecordedPolls,
         /// A batch with scripts says whether it is a pipeline, which its sender can divide.
         MarkedPipelines,
     ],

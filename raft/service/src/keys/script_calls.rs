@@ -38,9 +38,7 @@ impl KeysHandle<'_> {
         for result in results {
             if let KeyCommandResult::Output(RedisReply::WithCalls(reply, calls)) = result {
                 calls.iter().for_each(|call| listener.report(call, self.node.wall_ms()));
-                for poll in calls.iter().filter_map(ScriptCall::to_poll) {
-                    self.note_poll(&poll);
-                }
+                calls.iter().filter_map(ScriptCall::to_poll).for_each(|poll| self.note_poll(&poll));
                 *result = KeyCommandResult::Output(std::mem::replace(reply, RedisReply::Nil));
             }
         }

@@ -5,10 +5,9 @@ use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
 
 use super::event::KeyEffect;
 use super::order::{DeadlineOrder, TreeOrder};
-use super::stored::{CollectionDowncast, StoredKeyValue, StoredString};
+use super::stored::{StoredKeyValue, StoredString};
 use super::usage::StoredTotals;
 use super::{Keyspace, KeyspaceWriteView};
-use crate::failure::Failure;
 
 /// A shorter string is stored anew when it changes, and so takes no room to grow.
 const IN_PLACE_BYTES_MIN: usize = 1 << 10;
@@ -84,23 +83,6 @@ impl KeyspaceWriteView<'_> {
             self.mark_changed(key);
             self.store_and_emit_event(key, stored);
         }
-    }
-
-    /// Changes a collection's statistics, and not its items. It keeps its revision and its owner, and has no event, so
-    /// that no transaction fails and no watcher hears of it.
-    pub(crate) fn update_statistics<T: CollectionDowncast>(
-        &mut self,
-        key: &Key,
-        update: impl FnOnce(&mut T),
-    ) -> Result<(), Failure> {
-        let Some((revision, owner)) = self.get(key).map(|it| (it.revision(), it.owner())) else { return Ok(()) };
-        self.changes.keep_earlier_version(|| self.keyspace.stored.get(key.sort_key()));
-        self.keyspace.update_collection_in_place(key, revision, owner, |collection: &mut T| {
-            update(collection);
-            Ok(())
-        })?;
-        self.mark_changed(key);
-        Ok(())
     }
 
     fn change_deadline(&mut self, key: &Key, deadline: Option<LogTime>, keeps_revision: bool) {

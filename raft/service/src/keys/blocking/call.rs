@@ -28,7 +28,6 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::failure::Failure;
 use steadfast_state::machine::meta::ClusterMap;
-use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::probes::{HINT, run_probes};
@@ -100,7 +99,7 @@ impl BlockingCall {
     /// Starts the call's timeout, and returns the reply if the call need not wait.
     pub fn try_without_blocking(&mut self) -> BoxFuture<'_, Result<Option<RedisReply>, RequestError>> {
         Box::pin(async move {
-            let is_poll_due = self.node.keys().note_poll(&self.call);
+            self.node.keys().note_poll(&self.call);
             self.resolve_xread_dollar_ids().await?;
             self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
             let mut taken = self.try_pop_immediately().await?;
@@ -108,23 +107,9 @@ impl BlockingCall {
                 // Only the logged read creates the consumer.
                 taken = self.try_pop(self.call.clone()).await?;
                 self.saw_nothing = taken.is_none();
-            } else if taken.is_none() && is_poll_due && self.node.cluster_has(Feature::RecordedPolls) {
-                self.log_empty_poll();
             }
             Ok(taken)
         })
-    }
-
-    /// Has the streams record that the consumer has read. The client does not wait, or it could lose its turn.
-    fn log_empty_poll(&self) {
-        let (node, claims) = (self.queues.node.clone(), self.call.empty_claims());
-        let deadline = Instant::now() + self.queues.timeout;
-        drop(runtime::spawn(async move {
-            // One by one, since the streams may be in several shards. The next poll makes up for a failure.
-            for claim in claims {
-                drop(run_probes(&node, vec![claim], ReadConsistency::Linearizable, deadline).await);
-            }
-        }));
     }
 
     async fn has_new_consumer(&mut self) -> Result<bool, RequestError> {

@@ -2,12 +2,10 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, ReleaseVersion};
+use steadfast_codec::types::Key;
 
 use super::args::RedisArgParser;
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::KeyspaceWriteView;
-use crate::values::stream::Stream;
 
 pub mod add;
 pub mod claim;
@@ -27,20 +25,6 @@ pub(crate) fn parse_group_or_consumer_name(args: &mut RedisArgParser<'_>) -> Res
         return Err(Failure::limit_exceeded(why));
     }
     Ok(name)
-}
-
-/// Resets a consumer's idle time after a read or a claim that has found nothing, unless it was reset just before.
-fn record_poll(edit: &mut KeyspaceWriteView<'_>, key: &Key, group: &[u8], consumer: &[u8]) -> Result<(), Failure> {
-    let now = edit.now();
-    let Some(stream) = edit.get_typed::<Stream>(key)? else { return Ok(()) };
-    let Some(group) = stream.group(group) else { return Ok(()) };
-    let idle_ms = stream.consumer(group, consumer).map_or(0, |it| now.0.saturating_sub(it.seen_at.0));
-    if idle_ms < limits::EMPTY_POLL_INTERVAL_MS || edit.release() < ReleaseVersion::V0_6 {
-        return Ok(());
-    }
-    edit.update_statistics(key, |stream: &mut Stream| {
-        stream.touch_consumer(group, consumer, now);
-    })
 }
 
 pub(crate) fn no_group_error(key: &Key, group: &[u8]) -> Failure {
