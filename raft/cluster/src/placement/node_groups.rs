@@ -53,8 +53,10 @@ pub(crate) fn next_node_groups(
     next.is_matched &= next.groups == recorded.groups;
     for (group, before) in next.groups.iter_mut().zip(&recorded.groups) {
         let master = before.nodes[0];
-        if !group.nodes.contains(&master) || !serving.contains(&master) || planner.must_hand_over(group) {
+        if !group.nodes.contains(&master) || !serving.contains(&master) {
             planner.choose_master(group);
+        } else {
+            planner.hand_over_if_leaving(group);
         }
     }
     let is_urgent = next.groups.iter().any(|it| it.nodes.is_empty()) || next.groups.is_empty() && planner.count() == 1;
@@ -173,12 +175,17 @@ impl GroupPlanner<'_> {
         }
     }
 
-    /// Whether a group's master is leaving, and a node that stays can take its place. Some clients read the map only after
-    /// an error. Once the master has gone, every other node that they know may have gone before it.
-    fn must_hand_over(&self, group: &NodeGroup) -> bool {
+    /// Replaces a master that is leaving: by its successor, which gets its replicas, or else by a node that stays. Some
+    /// clients read the map only after an error, and once the master has gone, so may every other node that they know.
+    fn hand_over_if_leaving(&self, group: &mut NodeGroup) {
         let phase = |node: &NodeId| self.map.nodes()[node].phase;
-        matches!(phase(&group.nodes[0]), NodePhase::Leaving { .. })
-            && group.nodes.iter().any(|node| phase(node) == NodePhase::Active && self.serving.contains(node))
+        let NodePhase::Leaving { replacement } = phase(&group.nodes[0]) else { return };
+        let stays = |node: &NodeId| phase(node) == NodePhase::Active && self.serving.contains(node);
+        if replacement.is_none() && group.nodes.iter().any(stays) {
+            self.choose_master(group);
+        } else if let Some(at) = group.nodes.iter().position(|node| Some(*node) == replacement && stays(node)) {
+            group.nodes[..=at].rotate_right(1);
+        }
     }
 
     /// Puts the best of a group's serving nodes first. Sentinel's clients draw the leaders to their master too.

@@ -182,10 +182,9 @@ fn a_master_that_leaves_sends_its_clients_to_a_node_that_stays_while_it_still_ru
     let node = cluster.settle_and_regroup().groups[0].nodes[0];
     let addresses = node_addresses(4);
     cluster.plan_and_begin(MembershipRequest::Replace { node, addresses, zone: String::new() }).unwrap();
-    cluster.join_new_node();
+    let successor = cluster.join_new_node();
     let leaving = cluster.regroup();
-    assert_ne!(leaving.groups[0].nodes[0], node);
-    assert_eq!(leaving.regroupings, 1);
+    assert_eq!((leaving.groups[0].nodes[0], leaving.regroupings), (successor, 1));
     assert_eq!(cluster.regroup(), leaving);
     cluster.run_until_stable();
     cluster.up.reachable.remove(&node);
@@ -194,16 +193,15 @@ fn a_master_that_leaves_sends_its_clients_to_a_node_that_stays_while_it_still_ru
 }
 
 #[test]
-fn a_master_whose_replacement_is_abandoned_does_not_redirect_for_ever() {
+fn a_master_whose_successor_never_joins_stays_the_master() {
     let mut cluster = PlacementTestCluster::new(3, 1);
     let node = cluster.settle_and_regroup().groups[0].nodes[0];
     let addresses = node_addresses(4);
     cluster.plan_and_begin(MembershipRequest::Replace { node, addresses, zone: String::new() }).unwrap();
-    // The new node never joins.
     let next = next_node_groups(&cluster.map, &cluster.up.reachable, &cluster.ports_except(&[]), true, || false);
-    let next = next.expect("the master hands over");
-    assert!(cluster.apply_command(&MetaCommand::SetNodeGroups(next.into())));
+    assert_eq!(next, None);
     assert!(cluster.apply_decision(MembershipOperationStep::RemoveNode { node: NodeId(4) }));
     assert_eq!(cluster.map.nodes()[&node].phase, NodePhase::Active);
-    assert!(cluster.regroup().redirecting.is_empty(), "a client's old map must stay right");
+    let groups = cluster.regroup();
+    assert_eq!((groups.groups[0].nodes[0], groups.redirecting.len()), (node, 0), "a client's old map must stay right");
 }
