@@ -345,7 +345,7 @@ impl SharedReplicaState {
         content: &AppliedReplicaState,
         changes: AppliedKeyChanges,
     ) {
-        if changes.is_incomplete {
+        if changes.is_incomplete || changes.has_dropped_sessions {
             self.waits.wake_all();
             self.history.reset(content.position);
         } else {

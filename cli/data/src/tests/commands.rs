@@ -138,6 +138,8 @@ fn a_switch_keeps_its_mark_and_so_copies_no_keys_while_closed() {
     with_two_clusters(NodeTuning::default(), async |clusters| {
         let source = clusters[0].2;
         fill(source).await;
+        // The switch ends it.
+        post(source, "/v1/sessions", json!({ "ttl_ms": 600_000 })).await;
         let line = "--quiet --endpoint http://m1:7301 stream --to http://m2:7301";
         let stream = Box::pin(run_line(clusters, line, async |_: &str, _: &FollowRequest| {}));
         timeout(Duration::from_secs(10), stream).await.unwrap_err();

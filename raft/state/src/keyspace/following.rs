@@ -100,7 +100,7 @@ impl KeyspaceWriteView<'_> {
 
     /// Drops the sessions, locks and idempotency records of the cluster's own clients, and wakes whoever waits for them.
     pub(crate) fn forget_clients(&mut self) {
-        self.changes.is_incomplete |= 0 < self.keyspace.sessions.session_count();
+        self.changes.has_dropped_sessions |= 0 < self.keyspace.sessions.session_count();
         self.keyspace.sessions.clear();
         self.keyspace.idempotency = IdempotencyTable::default();
     }

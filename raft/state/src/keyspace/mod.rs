@@ -97,6 +97,8 @@ pub struct AppliedKeyChanges {
     pub evicted: u64,
     /// Whether the entry removed keys that `keys` and `events` do not list.
     pub is_incomplete: bool,
+    /// Whether the entry dropped all sessions and locks, which `wakeups` and `events` do not list. No key has changed.
+    pub has_dropped_sessions: bool,
     /// Keys that hold nothing, and whose waiters are to be woken: those of sessions and locks.
     pub wakeups: Vec<Key>,
     /// Keys that a session has taken over, which has no event.

@@ -102,6 +102,7 @@ impl Keyspace {
             expired_fields: _,
             evicted: _,
             is_incomplete: _,
+            has_dropped_sessions: _,
             wakeups: _,
             handed_over: _,
             marked_revision: _,
