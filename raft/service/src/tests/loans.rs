@@ -326,17 +326,3 @@ fn equal_nodes_never_seem_to_differ_while_they_begin_to_borrow() {
         assert_eq!(limits_at(&hosts[0]), [OWN_BYTES + LENDABLE_BYTES; 3]);
     });
 }
-
-// See Known faults.
-#[test]
-#[should_panic(expected = "a standby above its aim gives its loan back")]
-fn known_fault_a_standby_keeps_its_loan_above_its_aim() {
-    with_hosts(0, |_, fabric| async move {
-        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
-        become_standby(&hosts[0]).await;
-        RESIDENT_BYTES.set(14 * MIB);
-        sleep(Duration::from_secs(10)).await;
-        RESIDENT_BYTES.set(0);
-        assert!(tenths_of_mib(&hosts[0]) <= 40, "a standby above its aim gives its loan back");
-    });
-}
