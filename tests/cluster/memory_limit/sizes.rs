@@ -68,7 +68,7 @@ fn check_changing_sizes(limit_mib: u64) {
         assert!(peaks_mib.iter().all(|peak| *peak < limit_mib), "{peaks_mib:?}");
         used = (0..count).step_by(USED_DIVISOR).map(|number| key_name(&prefix, number)).collect();
     }
-    assert!(0 < nodes[0].metric("steadfast_shard_snapshots_taken_total{shard=\"0\"}"));
+    assert!(0 < nodes[0].metric("steadfast_shard_snapshots_taken_total{shard=\"1\"}"), "the data has had snapshots");
 }
 
 #[test]
