@@ -93,6 +93,9 @@ struct BlockedClientTable {
     /// Clients that are being sent output, or join or leave queues in steps. Other clients do not wait for a busy
     /// client.
     busy: BTreeSet<u64>,
+    /// The clients of several keys whose pops are not yet submitted, with their wake-ups. They too submit in order:
+    /// their turns may be on different keys, and each may take from the other's.
+    starting_with_several_keys: BTreeMap<u64, Arc<Notify>>,
 }
 
 /// The blocked clients of one key, in order of arrival, and the task that gives them turns.
@@ -125,6 +128,7 @@ struct LineBeforeCount {
 struct QueuedClient {
     wakeup: Arc<Notify>,
     waiter: Waiter,
+    has_several_keys: bool,
     /// Whether other nodes hear of the client: not if it waits for very many keys.
     is_reported: bool,
 }
@@ -226,10 +230,10 @@ impl BlockedClientQueues {
         before: &LineBeforeCount,
     ) -> bool {
         let mut all = self.state.lock();
-        let BlockedClientTable { key_queues, turns, turns_given, busy, .. } = &mut *all;
+        let BlockedClientTable { key_queues, turns, turns_given, busy, starting_with_several_keys, .. } = &mut *all;
         let Some(line) = key_queues.get_mut(awaited) else { return false };
         let (mut is_passed_over, ended_here) = (false, line.turns_ended.saturating_sub(before.turns_ended));
-        for (number, QueuedClient { wakeup, waiter, .. }) in &line.waiting {
+        for (number, QueuedClient { wakeup, waiter, has_several_keys, .. }) in &line.waiting {
             let earlier = |arrivals: &[Instant]| arrivals.partition_point(|since| *since < waiter.since);
             let ahead = line.trying + earlier(elsewhere);
             let gone_elsewhere = earlier(&before.elsewhere).saturating_sub(earlier(elsewhere));
@@ -247,6 +251,7 @@ impl BlockedClientQueues {
                 line.trying += 1;
                 if !busy.contains(number) {
                     line.starting.insert(*number);
+                    starting_with_several_keys.extend(has_several_keys.then(|| (*number, Arc::clone(wakeup))));
                 }
                 wakeup.notify_one();
                 *turns_given += 1;
@@ -281,7 +286,9 @@ impl BlockedClientTable {
         let awaited = self.turns.get(&number)?;
         let starting = &self.key_queues.get(awaited)?.starting;
         let is_next = starting.first() == Some(&number) || !starting.contains(&number);
-        is_next.then(|| awaited.key.clone())
+        let several = &self.starting_with_several_keys;
+        let is_next_of_several = several.keys().next() == Some(&number) || !several.contains_key(&number);
+        (is_next && is_next_of_several).then(|| awaited.key.clone())
     }
 
     fn has_submitted_pop(&self, number: u64) -> bool {
@@ -290,6 +297,11 @@ impl BlockedClientTable {
     }
 
     fn wake_next_starting_client(&mut self, number: u64) {
+        if self.starting_with_several_keys.remove(&number).is_some()
+            && let Some(next) = self.starting_with_several_keys.values().next()
+        {
+            next.notify_one();
+        }
         let line = self.turns.get(&number).and_then(|awaited| self.key_queues.get_mut(awaited));
         if let Some(line) = line
             && line.starting.remove(&number)
@@ -367,7 +379,8 @@ impl QueuePlace {
                 line.recheck.notify_one();
             }
             let (wakeup, is_reported) = (Arc::clone(&self.wakeup), self.keys <= STEP_KEYS_MAX);
-            line.waiting.insert(self.number, QueuedClient { wakeup, waiter: self.waiter, is_reported });
+            let client = QueuedClient { wakeup, waiter: self.waiter, has_several_keys: 1 < self.keys, is_reported };
+            line.waiting.insert(self.number, client);
             self.queues.report(awaited, line);
         }
     }

@@ -131,6 +131,23 @@ fn a_client_of_several_keys_leaves_an_item_to_an_earlier_client() {
 }
 
 #[test]
+fn clients_whose_turns_are_on_different_keys_pop_in_order() {
+    with_nodes(3, 1, async |nodes| {
+        for at in 0..3 {
+            for [one, other] in [["a", "b"], ["b", "a"]] {
+                let mut first = nodes.block(at, "BLMPOP 0 2 a b LEFT").await;
+                let mut second = nodes.block(at, "BLMPOP 0 2 a b LEFT COUNT 10").await;
+                let push = |key: &str| format!("RPUSH {key} {}", if key == "a" { "item1 item2" } else { "item3" });
+                nodes.ask(0, &format!("MULTI\r\n{}\r\n{}\r\nEXEC", push(one), push(other))).await;
+                expect_item(&mut first, 1).await;
+                expect_item(&mut second, 2).await;
+                assert_eq!(nodes.ask(0, "DEL b").await, ":1");
+            }
+        }
+    });
+}
+
+#[test]
 fn an_http_request_leaves_the_item_to_a_blocked_client() {
     with_nodes(3, 1, async |nodes| {
         let leader = nodes.leader(0);
