@@ -218,6 +218,20 @@ fn a_cache_leaves_room_for_the_ephemeral_keys_of_another_shard() {
 }
 
 #[test]
+fn a_loan_for_an_ephemeral_key_gets_no_other_write_refused() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 2, AllKeysLru).await;
+        fill(&hosts[0], "b", KEYS_MAX).await;
+        assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX);
+        let session = Some(open(&hosts[0], Duration::from_secs(60)).await);
+        let ephemeral = hosts[0].node.with_modifiers(WriteModifiers { session, ..WriteModifiers::default() });
+        let large = "x".repeat(KEYS_MAX * KEY_BYTES * 3 / 4);
+        assert_eq!(run(&ephemeral, &["SET", "job{a}large", &large]).await, Ok(RedisReply::Done));
+        assert_eq!(fill(&hosts[0], "a", 1).await, 1);
+    });
+}
+
+#[test]
 fn a_script_borrows_for_undeclared_keys() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_quota(&hosts, 3, NoEviction).await;

@@ -112,7 +112,8 @@ impl Keyspace {
                 Some(share) => (share, pinned(before) < bare_owned, owned, true),
                 None => {
                     let grows = before.bytes < after.bytes || pinned(before) < pinned(after);
-                    (quota, grows, written.bytes, namespace.lends())
+                    // A loan for ephemeral keys raises the other share only with the next pass.
+                    (quota.max(ephemeral_share.unwrap_or(0)), grows, written.bytes, namespace.lends())
                 }
             };
             let share_bytes = pinned(usage - written) + added_bytes;
