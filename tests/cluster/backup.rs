@@ -337,6 +337,31 @@ fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup()
 }
 
 #[test]
+#[ignore = "slow"]
+fn partial_restore_checks_for_room_although_the_role_lacks_memory_usage() {
+    let cluster = ProcessCluster::bootstrap_shards(&format!("{STEADY}memory_max = \"2MiB\"\n"), 2);
+    let fill =
+        |prefix: &str| (0..12).for_each(|number| cluster.put(0, &format!("{prefix}{number}"), &vec![b'v'; 100_000]));
+    fill("cart/");
+    let set_up = "steadfast cluster eviction lru; steadfast backup -f all
+        steadfast role set shop --write cart/ --commands scan,set,del,select; steadfast user set web --role shop
+        steadfast -q token create web prod > token";
+    expect(&cluster, 0, set_up, (0, ""));
+    let restore = "steadfast restore all --prefix cart/ --yes --token-file token";
+    // The keys that it replaces make the room, and so do those that it deletes.
+    expect(&cluster, 0, restore, (0, ""));
+    let flush = "steadfast del --prefix cart/";
+    expect(&cluster, 0, flush, (0, ""));
+    fill("cart/new/");
+    expect(&cluster, 0, restore, (0, ""));
+    expect(&cluster, 0, flush, (0, ""));
+    fill("other/");
+    cluster.put(0, "cart/0", b"small");
+    expect(&cluster, 0, restore, (9, "do not fit"));
+    expect(&cluster, 0, &format!("{restore} --allow-eviction"), (0, ""));
+}
+
+#[test]
 fn retention_spares_what_a_restore_is_fetching_from_s3() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
     // The command looks beside itself first. This stand-in keeps the files in a directory, and lets a job run in a fetch.
