@@ -133,14 +133,21 @@ def half_a_switch(bed: Testbed) -> None:
 
 
 def clients_of_the_former_source(bed: Testbed) -> None:
-    """A worker learns of the switch, and nothing is acknowledged that the stream back would undo."""
-    source, standby = bed.cluster(1, 2), bed.cluster(1, 1)
+    """A worker learns of the switch, nothing outlives its session, and nothing is acknowledged that the stream back would undo."""
+    source, standby, members = bed.cluster(1, 2), bed.cluster(1, 1), [f"member/{number}" for number in range(10)]
+    with Client(redis_port(source)) as client:
+        session = client.ask("SESSION", "OPEN", 600_000)
+        client.ask("LOCK", "leader", session)
+        client.pipeline([["MULTI"], ["EPHEMERAL", session], *(["SET", it, "alive"] for it in members), ["EXEC"]])
+        assert client.ask("EXISTS", *members) == len(members) and "leader" in str(client.ask("LOCKLIST"))
     start_standby(bed, source, standby)
     with Client(redis_port(source), timeout_s=20) as worker, ThreadPoolExecutor(1) as pool:
         popped = pool.submit(worker.pipeline, [["BLPOP", "jobs", 0]])
         await_condition("the worker", lambda: "blocked_clients:1" in ask(redis_port(source), "INFO", "clients"))
         bed.expect(source, cut_over(standby.endpoints()))
         assert "READONLY" in popped.result()[0]
+    assert "leader" not in str(ask(redis_port(source), "LOCKLIST"))
+    assert ask(redis_port(source), "EXISTS", *members) == 0
     for change in ["FUNCTION", "LOAD", LIBRARY], ["ACL", "SETUSER", "web"], ["CONFIG", "SET", "notify-keyspace-events", "xE"]:
         assert "READONLY" in reply_of(redis_port(source), *change), change
 

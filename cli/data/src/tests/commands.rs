@@ -161,6 +161,28 @@ fn a_switch_keeps_its_mark_and_so_copies_no_keys_while_closed() {
 }
 
 #[test]
+fn a_switch_ends_the_ephemeral_keys_of_the_former_source_with_their_sessions() {
+    with_two_clusters(NodeTuning::default(), async |clusters| {
+        let source = clusters[0].2;
+        let session = post(source, "/v1/sessions", json!({ "ttl_ms": 600_000 })).await;
+        let ephemeral = format!("/v1/command?session={}", serde_json::from_slice::<Value>(&session).unwrap()["id"]);
+        // Enough keys for a tree with branches, of which only some have an ephemeral key.
+        let pairs = (0..1_000).flat_map(|number| [number.to_string(), "lasting".to_owned()]);
+        post(source, "/v1/command", Vec::from_iter(std::iter::once("MSET".to_owned()).chain(pairs))).await;
+        post(source, &ephemeral, ["SET", "500", "alive"]).await;
+        post(source, &ephemeral, ["HSET", "member", "state", "alive"]).await;
+        let line = "--quiet --endpoint http://m1:7301 stream --to http://m2:7301";
+        let stream = Box::pin(run_line(clusters, line, async |_: &str, _: &FollowRequest| {}));
+        timeout(Duration::from_secs(10), stream).await.unwrap_err();
+        let cut_over = format!("{line} --cut-over");
+        Box::pin(run_line(clusters, &cut_over, async |_: &str, _: &FollowRequest| {})).await.unwrap();
+        for (host, node, _) in clusters {
+            assert_eq!(node.keys().count_keys(Database::ZERO, deadline()).await, Ok(999), "{host}");
+        }
+    });
+}
+
+#[test]
 fn a_switch_whose_mark_is_dropped_after_catching_up_copies_the_keys_before_it_closes() {
     let (has_caught_up, is_dropped, is_closed) = (Cell::new(false), Cell::new(false), Cell::new(false));
     let copied_bytes = Cell::new(0);
