@@ -11,8 +11,9 @@ use super::endpoint::parse_endpoint;
 use super::{ApiRequest, Client, ClientError};
 use crate::api::backup::{
     ABANDON_RESTORE_PATH, AbandonedRestore, BACKUP_PATH, BEGIN_RESTORE_PATH, BeginRestoreRequest, CHANGES_PATH,
-    CHECK_RESTORE_PATH, CheckRestoreRequest, FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest, NextMarkRequest,
-    RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest, StartedRestore, StoredBackup,
+    CHECK_RESTORE_PATH, CheckRestoreRequest, FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest, KEY_SIZES_PATH,
+    KeySizes, KeySizesRequest, NextMarkRequest, RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest,
+    StartedRestore, StoredBackup,
 };
 use crate::api::bulk::{IMPORT_PATH, ImportAnswer};
 use crate::api::jobs::{self, JobReportRequest, JobsView};
@@ -99,6 +100,13 @@ impl Client {
     #[doc(hidden)]
     pub async fn check_restore(&self, request: &CheckRestoreRequest) -> Result<RestoreTarget, ClientError> {
         let call = ApiRequest::post_json(CHECK_RESTORE_PATH.to_owned(), request).read_only();
+        self.send(call.with_default_timeout(RESTORE_CHECK_TIMEOUT)).await?.parse_json(false)
+    }
+
+    /// Returns the sizes of keys that the caller may replace or delete. Since 0.6.
+    #[doc(hidden)]
+    pub async fn key_sizes(&self, request: &KeySizesRequest) -> Result<KeySizes, ClientError> {
+        let call = ApiRequest::post_json(KEY_SIZES_PATH.to_owned(), request).read_only();
         self.send(call.with_default_timeout(RESTORE_CHECK_TIMEOUT)).await?.parse_json(false)
     }
 

@@ -13,6 +13,8 @@ pub const BACKUP_PATH: &str = "/v1/backup";
 pub const STORED_PATH: &str = "/v1/backup/stored";
 /// Checks whether a restore could start, and changes nothing.
 pub const CHECK_RESTORE_PATH: &str = "/v1/restore/check";
+/// Returns how much room some keys would make.
+pub const KEY_SIZES_PATH: &str = "/v1/restore/sizes";
 /// Starts a restore.
 pub const START_RESTORE_PATH: &str = "/v1/restore/start";
 /// Abandons a restore.
@@ -64,6 +66,23 @@ pub struct RestoreTarget {
     pub routing: Routing,
     /// The id and `memory_max` of each node that has one.
     pub memory_limits: Vec<(u32, u64)>,
+}
+
+/// Keys that a restore would replace or delete.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KeySizesRequest {
+    /// Their database.
+    pub db: u8,
+    /// The base64url of each key, of at most 1,000.
+    pub keys64: Vec<String>,
+}
+
+/// How much room some keys would make.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeySizes {
+    /// What each key counts against `memory_max` and quotas, or 0 if it is missing.
+    pub bytes: Vec<u64>,
 }
 
 /// Asks for the right to write a backup into a cluster, which no earlier attempt has from then on.

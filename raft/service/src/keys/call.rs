@@ -2,12 +2,13 @@
 
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Database, Key, Revision};
-use steadfast_codec::{SlotSet, limits};
+use steadfast_codec::{Feature, SlotSet, limits};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::read::ReadRequest;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
+use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
 use super::consumer_polls::concerns_polls;
@@ -42,6 +43,31 @@ impl<'a> KeysHandle<'a> {
                 Box::pin(self.account_for_polls(answered)).await;
             }
             Ok(response)
+        })
+    }
+
+    /// Returns what each key counts against `memory_max` and quotas. Who may replace or delete a key may know that: the
+    /// node's statistics would show it afterwards.
+    pub fn sizes_of(self, keys: &'a [Key], deadline: Instant) -> BoxFuture<'a, Result<Vec<u64>, RequestError>> {
+        Box::pin(async move {
+            self.node.authorize(|rights| {
+                keys.iter().try_for_each(|key| {
+                    let check = |permission: &CommandPermission| rights.check_key(permission, key);
+                    check(&CommandPermission::SET).or_else(|_| check(&CommandPermission::DEL))
+                })
+            })?;
+            self.node.require(Feature::PatchLoads, deadline).await?;
+            let node = self.node.with_full_rights();
+            let mut calls = Vec::from_iter(keys.iter().map(RedisCall::bytes_of_key));
+            let mut sizes = Vec::with_capacity(keys.len());
+            while !calls.is_empty() {
+                let replies = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?.body;
+                calls.drain(..replies.len());
+                for reply in replies {
+                    sizes.push(if let RedisReply::Integer(bytes) = reply { bytes.unsigned_abs() } else { 0 });
+                }
+            }
+            Ok(sizes)
         })
     }
 

@@ -176,6 +176,7 @@ mod tests {
             "transact" => ("", r#"{"else": [{"delete": {"key": "app:k"}}]}"#),
             "command" => ("", r#"["DEL", "app:k"]"#),
             "delete_prefix" => ("", r#"{"prefix": "app:k"}"#),
+            "keySizes" => ("", r#"{"db": 0, "keys64": ["YXBwOms"]}"#),
             "mget" => ("", r#"{"keys": ["app:k"]}"#),
             "batch" => ("", r#"{"ops": [{"delete": {"key": "app:k"}}]}"#),
             "import" => ("", "{\"key\": \"app:k\", \"value\": \"v\"}\n"),
@@ -233,6 +234,25 @@ mod tests {
                     let status = connection.send_request(Some("writer"), line, "").await.status();
                     assert_eq!(status == 403, is_denied, "{rules}: {line}");
                 }
+            }
+        });
+    }
+
+    #[test]
+    fn who_may_replace_or_delete_a_key_learns_its_size() {
+        run_test_on_in_memory_http(2, async |connection| {
+            connection.request_text("admin", "PUT /v1/kv/own:k", "value").await;
+            // The keys are `own:k` and `own:x`.
+            let body = r#"{"db": 0, "keys64": ["b3duOms", "b3duOng"]}"#;
+            for (rule, answer) in [("+set", "[66,0]"), ("+del", "[66,0]"), ("+scan", "forbidden")] {
+                let edit = AclUserEdit::EditGrant(Box::new(move |grant| {
+                    grant.write = vec!["own:".to_owned()];
+                    grant.commands = vec!["-@all".to_owned(), rule.to_owned()];
+                }));
+                let change = set_user_change("writer", edit);
+                change_acl(&connection.app.authenticator, &connection.app.node, &change).await.unwrap();
+                let text = connection.request_text("writer", "POST /v1/restore/sizes", body).await;
+                assert!(text.contains(answer), "{rule}: {text}");
             }
         });
     }

@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use steadfast_client::api::activity::{ActivityView, ClientsView, SlowlogView};
 use steadfast_client::api::backup::{
-    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, NextMarkRequest, RestoreTarget,
-    StartRestoreRequest, StartedRestore, StoredBackup,
+    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, KeySizes, KeySizesRequest,
+    NextMarkRequest, RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::bulk::ImportAnswer;
 use steadfast_client::api::cache::{CacheView, PrefixTotalsView, TopKeys};
@@ -431,6 +431,12 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .body(json_body::<CheckRestoreRequest>())
         .with_backup_step_docs()
         .responses(&[ok_json_response::<RestoreTarget>("The settings admit its keys.")]),
+    declare_route("POST", "/v1/restore/sizes", "keySizes", call!(backup::measure_keys))
+        .summary("Returns the sizes of keys that a restore would replace or delete, and changes nothing.")
+        .with_metric_label_and_access("cluster", RequiredAccess::Write)
+        .body(json_body::<KeySizesRequest>())
+        .with_backup_step_docs()
+        .responses(&[ok_json_response::<KeySizes>("The sizes.")]),
     declare_route("POST", "/v1/restore/start", "startRestore", call!(backup::start_restore))
         .summary("Closes an empty cluster to all writes but those of a new attempt to restore a backup.")
         .body(json_body::<StartRestoreRequest>())

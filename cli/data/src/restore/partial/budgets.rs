@@ -27,6 +27,8 @@ pub(super) struct Budgets {
     pub(super) refusal: Option<String>,
     /// Whether no node has told what some shard holds of a quota, as before release 0.6.
     pub(super) has_unknown_shares: bool,
+    /// Whether the keys that are replaced or deleted count as making no room, since their sizes are not told.
+    pub(super) has_unknown_sizes: bool,
 }
 
 /// The memory of a node, or a shard's share of a namespace's quota.

@@ -15,7 +15,6 @@ use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::backup::{CheckRestoreRequest, RestoreNeeds};
 use steadfast_client::api::bulk::ImportPart;
-use steadfast_client::api::command::Word;
 use steadfast_client::api::key::from_key64;
 use steadfast_client::list::Listing;
 use steadfast_client::{Client, ClientError};
@@ -27,6 +26,7 @@ use steadfast_state::machine::StoredKeyValue;
 use self::budgets::Budgets;
 pub(super) use self::plan::KeySelection;
 use self::plan::PartialRestorePlan;
+use self::sizes::{CONCURRENT_COMMANDS, sizes_for_user};
 use super::input::RepeatableInput;
 use super::intent::RequestedRestore;
 use super::lines::{continues_key, import_bodies, may_be_divided};
@@ -37,8 +37,7 @@ use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
 
 mod budgets;
 mod plan;
-
-const CONCURRENT_COMMANDS: usize = 32;
+mod sizes;
 
 #[derive(Debug)]
 pub(super) struct PartialRestore<'a> {
@@ -92,11 +91,11 @@ impl<'a> PartialRestore<'a> {
             }
         } else {
             budgets = Budgets::read_for_user(client).await?;
-            if !budgets.is_empty() {
-                match memory_usages(client, &keys).await {
-                    // A role may lack the command.
-                    Err(error) if error.exit() == Exit::NotAuthorised => budgets = Budgets::default(),
-                    usages => sizes = usages?,
+            if !budgets.is_empty() && !selection.if_absent {
+                keys.sort_by_cached_key(|key| (key.db(), Slot::for_key(key)));
+                match sizes_for_user(client, &keys).await? {
+                    Some(known) => sizes = known,
+                    None => budgets.has_unknown_sizes = true,
                 }
             }
         }
@@ -131,6 +130,17 @@ impl<'a> PartialRestore<'a> {
         }
         let excesses = self.plan.budgets.excesses();
         if !excesses.is_empty() && !allows_eviction {
+            if self.plan.budgets.has_unknown_sizes {
+                return Err(CliError::Refused {
+                    what: format!(
+                        "the restored keys do not fit beside the present ones, whose sizes this user is not told:\n    {}",
+                        excesses.join("\n    ")
+                    ),
+                    advice:
+                        "add MEMORY USAGE to its role, or restore as an administrator; --allow-eviction takes the risk"
+                            .to_owned(),
+                });
+            }
             return Err(CliError::Refused {
                 what: format!("the restored keys do not fit:\n    {}", excesses.join("\n    ")),
                 advice:
@@ -310,16 +320,6 @@ async fn list_keys(client: &Client, selection: &KeySelection) -> Result<Vec<Key>
         }
     }
     Ok(keys)
-}
-
-/// Returns the bytes of each key, by a command that takes no administrator.
-async fn memory_usages(client: &Client, keys: &[Key]) -> Result<Vec<u64>, ClientError> {
-    let usage = async |key: &Key| {
-        let words: [&[u8]; 3] = [b"MEMORY", b"USAGE", key.as_bytes()];
-        let reply = client.clone().with_db(key.db().number()).command(&words).await?.result;
-        Ok::<u64, ClientError>(if let Word::Integer(bytes) = reply { u64::try_from(bytes).unwrap_or(0) } else { 0 })
-    };
-    stream::iter(keys).map(usage).buffered(CONCURRENT_COMMANDS).try_collect().await
 }
 
 pub(super) fn ask_to_go_on() -> Result<(), CliError> {

@@ -10,13 +10,14 @@ use bytes::Bytes;
 use futures_util::stream;
 use steadfast_backup::checkpoint::{RestoreIntent, RestorePosition};
 use steadfast_client::api::backup::{
-    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, NextMarkRequest, RestoreNeeds,
-    RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
+    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, KeySizes, KeySizesRequest,
+    NextMarkRequest, RestoreNeeds, RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::key::from_key64;
+use steadfast_client::api::many::ITEMS_MAX;
 use steadfast_client::api::problem::Problem;
 use steadfast_client::api::units::format_utc;
-use steadfast_codec::types::{LogTime, Revision};
+use steadfast_codec::types::{Database, Key, LogTime, Revision};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_raft::node::NodeTuning;
 use steadfast_service::admin::backup::{BackupError, BackupKind, BackupStream};
@@ -177,6 +178,25 @@ pub(in crate::http) async fn check_restore(
         app.node.admin().memory_limits_of_nodes().into_iter().map(|(node, bytes)| (node.0, bytes)).collect();
     let routing = view::routing_to_wire(&app.node.status().routing_info());
     Ok(json_response(StatusCode::OK, &RestoreTarget { obstacle, routing, memory_limits }))
+}
+
+pub(in crate::http) async fn measure_keys(
+    app: &HttpSharedState,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
+    let (KeySizesRequest { db, keys64 }, deadline) =
+        setting::read_json_request_up_to(app, request, EXAMPLE, limits::VALUE_BYTES_MAX).await?;
+    let parse = |key64: &String| Key::new(Database::new(db)?, from_key64(key64.as_bytes())?.into()).ok();
+    let keys: Option<Vec<Key>> = keys64.iter().map(parse).collect();
+    let keys = keys.filter(|keys| keys.len() <= ITEMS_MAX).ok_or_else(|| {
+        let detail = format!("the body must name a database, and at most {ITEMS_MAX} keys in base64url");
+        ErrorCode::BadParameter.with_hint(detail, EXAMPLE)
+    })?;
+    let sizes = app.node.keys().sizes_of(&keys, deadline).await;
+    let bytes =
+        sizes.map_err(|error| request_error_to_problem(&error, RequestKind::Read, &app.node.status().cluster()))?;
+    Ok(json_response(StatusCode::OK, &KeySizes { bytes }))
 }
 
 pub(in crate::http) async fn start_restore(
