@@ -361,27 +361,58 @@ fn partial_restore_checks_for_room_although_the_role_lacks_memory_usage() {
     expect(&cluster, 0, &format!("{restore} --allow-eviction"), (0, ""));
 }
 
-#[test]
-fn retention_spares_what_a_restore_is_fetching_from_s3() {
+/// Runs shell commands that have a stand-in for S3, which keeps its files in the directory `bucket`. It begins with a
+/// backup, and a job with `--keep` runs during each download. `READ_ONLY=1` takes the right to write there.
+fn run_beside_s3(script: &str) -> (i32, String) {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
-    // The command looks beside itself first. This stand-in keeps the files in a directory, and lets a job run in a fetch.
+    // The command looks beside itself first.
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let tools = directory.path().display();
     let set_up = r#"mkdir bucket; steadfast put key value
         cat > "$tools/steadfast-storage" <<'END'
 #!/bin/sh -e
-case $1 in
-    list) cd bucket; for name in $(ls); do echo "$(wc -c < "$name") $name"; done;;
+case $1$READ_ONLY in
+    list*) cd bucket; for name in $(ls); do echo "$(wc -c < "$name") $name"; done;;
     put) cat > "bucket/${2##*/}";;
     delete) cd bucket; xargs rm;;
-    fetch) names=$(cat); for _ in 1 2; do "${0%-storage}" backup --to "$2" --keep 1ms; done; cd bucket; cp $names "$3";;
+    fetch*) names=$(cat); for _ in 1 2; do READ_ONLY= "${0%-storage}" backup --to "$2" --keep 1ms; done; cd bucket; cp $names "$3";;
+    *) exit 1;;
 esac
 END
         chmod +x "$tools/steadfast-storage"; "$tools/steadfast" backup --to s3://bucket/cache --keep 1ms"#;
     let link = format!("tools={tools}; ln {PROGRAM} $tools/steadfast || cp {PROGRAM} $tools/steadfast");
     expect(&cluster, 0, &format!("{link}; {set_up}"), (0, ""));
-    let (exit, output) = run(&cluster, 0, &format!("{tools}/steadfast restore --check s3://bucket/cache"));
+    run(&cluster, 0, &format!("steadfast() {{ {tools}/steadfast \"$@\"; }}\n{script}"))
+}
+
+/// Adds two old backups. The first, `$old`, has been unneeded for over an hour, as at the end of a long download.
+const OLD_BACKUPS: &str = r#"name=$(ls bucket); old=20200101T000000.000Z_${name#*_}
+    cp "bucket/$name" "bucket/$old"; cp "bucket/$name" "bucket/20200102T000000.000Z_${name#*_}""#;
+
+#[test]
+fn retention_spares_what_a_restore_is_fetching_from_s3() {
+    let (exit, output) = run_beside_s3("export READ_ONLY=1; steadfast restore --check s3://bucket/cache");
     assert!(exit == 0, "retention spares what a restore is fetching from S3: {output}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn retention_spares_a_download_from_s3_for_as_long_as_it_takes() {
+    let script = r#"steadfast restore --check s3://bucket/cache --at 2020-01-01T12:00:00Z
+        steadfast restore --check "s3://bucket/cache/$old"
+        steadfast backup --to s3://bucket/cache --keep 1ms; ! ls bucket | grep ^20200101"#;
+    let (exit, output) = run_beside_s3(&format!("{OLD_BACKUPS}\n{script}"));
+    assert!(exit == 0, "the backup stays while it is read, and no longer: {output}");
+}
+
+// See Known faults.
+#[test]
+#[ignore = "slow"]
+#[should_panic(expected = "a long download needs no right to write")]
+fn known_fault_retention_removes_a_long_download_of_a_login_that_only_reads() {
+    let script = "export READ_ONLY=1; steadfast restore --check s3://bucket/cache --at 2020-01-01T12:00:00Z";
+    let (exit, output) = run_beside_s3(&format!("{OLD_BACKUPS}\n{script}"));
+    assert!(exit == 0, "a long download needs no right to write: {output}");
 }
 
 #[test]
