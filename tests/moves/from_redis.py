@@ -12,7 +12,7 @@ from catalog import APPS, Workspace
 from contents import Contents, await_equal, contents
 from launcher import HOST, MASTER_NAME, Cluster, Server, await_condition
 from queues import Queue
-from resp import Client, Refusal, ask, reply_of
+from resp import Client, Refusal, ask, encode, reply_of
 from writers import Writer, random_commands
 
 LIBRARY = "#!lua name=moved\nredis.register_function('answer', function() return 42 end)"
@@ -209,6 +209,42 @@ def slow_consumer(bed: Testbed) -> None:
         consumer.ask("HSET", "taken", "job", 1)
     cut_over.expect_end(0, "paused")
     assert reply_of(redis_port(ours), "HGET", "taken", "job") == "1"
+
+
+def expect_job_to_be_spared(bed: Testbed, ours: Cluster, redis: Server, why: str) -> None:
+    """The cut-over refuses, and the job can still be recorded."""
+    assert "--ignore-consumers" in bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"], 9, why)
+    assert reply_of(redis.port, "HSET", "taken", "job", 1) == 1 and "READONLY" in reply_of(redis_port(ours), "SET", "early", 1)
+
+
+def busy_consumer(bed: Testbed) -> None:
+    """A consumer keeps its job for longer than the cut-over waits, until the operator accepts its loss."""
+    ours, redis = bed.cluster(1, 1), bed.redis()
+    with Client(redis.port) as consumer:
+        number, _, _ = consumer.pipeline([["CLIENT", "ID"], ["RPUSH", "jobs", "job"], ["BRPOP", "jobs", 0]])
+        expect_job_to_be_spared(bed, ours, redis, f"CLIENT KILL ID {number}")
+        assert consumer.ask("CLIENT", "ID") == number
+        consumer.pipeline([["RPUSH", "jobs", "job"], ["BRPOP", "jobs", 0]])
+        bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over", "--ignore-consumers"])
+
+
+def pooled_consumers(bed: Testbed) -> None:
+    """No connection shows that a job is unrecorded: each pop is followed at once by another command."""
+    ours, redis = bed.cluster(1, 1), bed.redis()
+    with Writer(bed.rng, lambda: [redis.port], lambda _: 40 * [["RPUSH", "jobs", "job"], ["BRPOP", "jobs", "1"], ["PING"]]).running():
+        expect_job_to_be_spared(bed, ours, redis, "a job")
+
+
+def harmless_consumers(bed: Testbed) -> None:
+    """One consumer waits, one polls in vain, and the others leave each job stored in Redis."""
+    ours, redis = bed.cluster(1, 1), bed.redis()
+    script = "redis.call('HSET', KEYS[2], redis.call('RPOP', KEYS[1]), 1)"
+    steps = [["RPUSH", "jobs", "a", "b", "c"], ["LMOVE", "jobs", "active", "LEFT", "LEFT"], ["EVAL", script, "2", "jobs", "taken"],
+             ["RPOP", "jobs"], ["ZADD", "unacked_index", "INCR", "1", "job"], ["RPOP", "empty"]]
+    with Client(redis.port) as idle, Writer(bed.rng, lambda: [redis.port], lambda _: 10 * steps).running():
+        idle.socket.sendall(encode([["BRPOP", "empty", 0]]))
+        bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"])
+    assert contents(redis_port(ours)) == contents(redis.port)
 
 
 def celery(bed: Testbed) -> None:
