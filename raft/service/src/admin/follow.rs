@@ -265,7 +265,7 @@ impl<'a> AdminHandle<'a> {
         Ok(if let [RedisReply::Bytes(stored)] = &read.body[..] { stored.clone() } else { Bytes::new() })
     }
 
-    /// Ends what the cluster's own clients have left: their locks and results say nothing of the source's keys.
+    /// Ends what the cluster's own clients have left: their locks, ephemeral keys and results say nothing of the source.
     async fn forget_clients(self, attempt: u64, deadline: Instant) -> Result<(), RequestError> {
         if !self.node.cluster_has(Feature::PatchLoads) {
             return Ok(());

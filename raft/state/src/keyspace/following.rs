@@ -7,7 +7,7 @@
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, ReleaseVersion};
 
-use super::event::{FIELD_EXPIRY, KeyEffect, KeyEvent};
+use super::event::{FIELD_EXPIRY, KeyEffect, KeyEvent, SESSION_END};
 use super::stored::StoredKeyValue;
 use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::idempotency::IdempotencyTable;
@@ -99,7 +99,17 @@ impl KeyspaceWriteView<'_> {
     }
 
     /// Drops the sessions, locks and idempotency records of the cluster's own clients, and wakes whoever waits for them.
+    /// Since 0.6, the sessions' ephemeral keys go too: a cluster that hands over to its standby keeps its other keys.
     pub(crate) fn forget_clients(&mut self) {
+        if ReleaseVersion::V0_6 <= self.release() {
+            self.set_event_name(SESSION_END);
+            for key in self.keyspace.ephemeral_keys() {
+                // The cordon has waited for the clients' commits. A later part must still find its keys as they were.
+                if !self.keyspace.is_locked(key.as_bytes()) {
+                    self.remove(&key);
+                }
+            }
+        }
         self.changes.has_dropped_sessions |= 0 < self.keyspace.sessions.session_count();
         self.keyspace.sessions.clear();
         self.keyspace.idempotency = IdempotencyTable::default();

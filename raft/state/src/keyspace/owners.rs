@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use steadfast_codec::types::{Key, ReleaseVersion};
 
+use super::tree::KeyTreeNode;
 use super::{AppliedKeyChanges, Keyspace};
 use crate::entry::call::RedisCall;
 use crate::entry::session::SessionId;
@@ -30,6 +31,20 @@ fn sources_of_items(call: &RedisCall) -> impl Iterator<Item = Key> {
         _ => 0,
     };
     call.stored_keys().take(count)
+}
+
+/// Adds the ephemeral keys below `node` to `found`, without visiting the branches that have none.
+fn find_ephemeral_keys(node: &KeyTreeNode, found: &mut Vec<Key>) {
+    match node {
+        KeyTreeNode::Leaf(leaf) => {
+            found.extend(leaf.items.iter().filter(|stored| stored.owner().is_some()).map(StoredKeyValue::to_key));
+        }
+        KeyTreeNode::Branch(children) => {
+            for child in children.iter().filter(|child| 0 < child.usage.ephemeral_keys) {
+                find_ephemeral_keys(&child.node, found);
+            }
+        }
+    }
 }
 
 impl Keyspace {
@@ -73,11 +88,17 @@ impl Keyspace {
         self.applied.0 += u64::from(self.set_owner(key, session));
     }
 
+    /// Returns all keys that a session owns, ascending.
+    pub(super) fn ephemeral_keys(&self) -> Vec<Key> {
+        let mut found = Vec::new();
+        find_ephemeral_keys(self.stored.root(), &mut found);
+        found
+    }
+
     /// Removes all keys that a session owns, without events for watchers.
     pub(crate) fn remove_ephemeral_keys(&mut self) {
-        let owned = self.iter().filter(|stored| stored.owner().is_some()).take(self.totals.ephemeral_keys);
-        for stored in owned.cloned().collect::<Vec<_>>() {
-            self.remove(stored.sort_key());
+        for key in self.ephemeral_keys() {
+            self.remove(key.sort_key());
         }
     }
 

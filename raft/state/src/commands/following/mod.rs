@@ -201,7 +201,8 @@ const CLEAR_RANGE: CommandSpec = CommandSpec {
 const FORGET_CLIENTS: CommandSpec = CommandSpec {
     name: "FOLLOW.FORGET",
     synopsis: "key",
-    summary: "Drops a shard's sessions and idempotency records. The key only selects the shard.",
+    summary: "Drops a shard's sessions, ephemeral keys and idempotency records. The key only selects the shard.",
+    cost: CommandCost::UNBOUNDED.short_reply(),
     handler: CommandHandler::Write(|args| {
         args.raise_required_release(ReleaseVersion::V0_5);
         args.next_key()?;
