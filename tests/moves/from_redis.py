@@ -50,7 +50,8 @@ def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_so
         assert reply_of(port, "FUNCTION", "LOAD", LIBRARY) == "moved"
     await_condition("the function", lambda: reply_of(redis_port(ours), "FUNCTION", "DELETE", "moved") == "OK")
     with writer.running():
-        said = bed.expect(ours, ["follow", bed.url(seed_port), "--cut-over"])
+        # The writer's pops take no jobs.
+        said = bed.expect(ours, ["follow", bed.url(seed_port), "--cut-over", "--ignore-consumers"])
     replicator.expect_end(0, "")
     keys = await_equal(lambda: contents(*masters()), lambda: contents(redis_port(ours)))
     assert all(isinstance(reply_of(port, "SET", "late", 1), Refusal) for port in masters())
@@ -204,7 +205,7 @@ def slow_consumer(bed: Testbed) -> None:
     with Client(redis.port) as consumer:
         consumer.pipeline([["RPUSH", "jobs", "job"], ["BRPOP", "jobs", 0]])
         cut_over = bed.start(ours, "follow", bed.url(redis.port), "--cut-over")
-        cut_over.await_words("waiting for 1 consumers")
+        cut_over.await_words("watching the consumers")
         assert "warning: consumers: Redis has run brpop" in cut_over.log.read_text(), "the risk is not named beforehand"
         consumer.ask("HSET", "taken", "job", 1)
     cut_over.expect_end(0, "paused")

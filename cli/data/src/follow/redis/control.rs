@@ -6,7 +6,6 @@
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and these threads may block")]
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
@@ -27,8 +26,6 @@ const LAG_SETTING: &str = "min-replicas-max-lag";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_LEASE: Duration = Duration::from_secs(2);
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
-/// The commands, as `CLIENT LIST` shows them, by which a consumer takes a job that is then stored nowhere.
-const POPS: [&str; 6] = ["cmd=blpop", "cmd=brpop", "cmd=blmpop", "cmd=bzpopmin", "cmd=bzpopmax", "cmd=bzmpop"];
 
 /// A server that is connected to again whenever it has closed the connection, as it does with an idle one.
 pub(super) struct SourceServer {
@@ -37,8 +34,6 @@ pub(super) struct SourceServer {
     /// The process that has first answered. Its address may lead elsewhere after the switch, and a restart ends its
     /// ban.
     run_id: Option<String>,
-    /// The clients that have been seen to pop jobs.
-    consumers: BTreeSet<String>,
 }
 
 /// Keeps the writers of some masters waiting, until it is dropped or its time is up.
@@ -50,7 +45,7 @@ pub(super) struct Pause {
 
 impl SourceServer {
     pub(super) fn new(url: RedisUrl) -> Self {
-        Self { url, connection: None, run_id: None, consumers: BTreeSet::new() }
+        Self { url, connection: None, run_id: None }
     }
 
     /// Returns the same server, for another thread.
@@ -135,8 +130,12 @@ impl SourceServer {
         self.check_can_ban_writes().map(drop)
     }
 
+    pub(super) fn list_clients(&mut self, kind: &str) -> io::Result<String> {
+        Ok(text_of(&self.ask(&["CLIENT", "LIST", "TYPE", kind])?).unwrap_or_default())
+    }
+
     fn client_ids(&mut self, kind: &str, is_meant: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {
-        let clients = text_of(&self.ask(&["CLIENT", "LIST", "TYPE", kind])?).unwrap_or_default();
+        let clients = self.list_clients(kind)?;
         let meant = clients.lines().filter(|client| is_meant(client));
         Ok(meant.filter_map(|client| Some(client.split(' ').next()?.strip_prefix("id=")?.to_owned())).collect())
     }
@@ -145,19 +144,8 @@ impl SourceServer {
         Ok(!self.client_ids("pubsub", is_sentinel)?.is_empty())
     }
 
-    /// Returns how many there were.
-    fn disconnect(&mut self, kind: &str, is_meant: impl Fn(&str) -> bool) -> io::Result<usize> {
-        let ids = self.client_ids(kind, is_meant)?;
-        ids.iter().try_for_each(|id| self.ask(&["CLIENT", "KILL", "ID", id]).map(drop)).map(|()| ids.len())
-    }
-
-    pub(super) fn count_busy_consumers(&mut self) -> io::Result<usize> {
-        let clients = text_of(&self.ask(&["CLIENT", "LIST", "TYPE", "normal"])?).unwrap_or_default();
-        Ok(clients.lines().filter(|client| is_busy_consumer(client, &mut self.consumers)).count())
-    }
-
-    pub(super) fn disconnect_consumers(&mut self) -> io::Result<usize> {
-        self.disconnect("normal", has_popped_last)
+    fn disconnect(&mut self, kind: &str, is_meant: impl Fn(&str) -> bool) -> io::Result<()> {
+        self.client_ids(kind, is_meant)?.iter().try_for_each(|id| self.ask(&["CLIENT", "KILL", "ID", id]).map(drop))
     }
 
     /// Sentinels keep their connections, or they would count the time without one against the master.
@@ -173,7 +161,8 @@ impl SourceServer {
         Ok(())
     }
 
-    fn pause_until(&mut self, end: Option<Instant>) -> io::Result<()> {
+    /// Redis keeps a pause that ends later.
+    pub(super) fn pause_until(&mut self, end: Option<Instant>) -> io::Result<()> {
         let lease = end.map_or(PAUSE_LEASE, |end| PAUSE_LEASE.min(end - Instant::now()));
         if lease.is_zero() {
             return Ok(());
@@ -190,21 +179,6 @@ pub(super) fn write_ban_for(cluster: &str) -> u32 {
 
 fn as_write_ban(setting: &str) -> Option<u32> {
     setting.parse().ok().filter(|replicas| UNNAMED_WRITE_BAN <= *replicas)
-}
-
-fn has_popped_last(client: &str) -> bool {
-    client.split(' ').any(|field| POPS.contains(&field))
-}
-
-/// Whether a client may have a job that it has yet to record: it has popped one, and does not wait for the next.
-/// Which of the commands in between records the job cannot be told.
-fn is_busy_consumer(client: &str, consumers: &mut BTreeSet<String>) -> bool {
-    let field = |name: &str| client.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
-    if has_popped_last(client) {
-        consumers.insert(field("id=").to_owned());
-        return !field("flags=").contains('b');
-    }
-    consumers.contains(field("id="))
 }
 
 fn is_sentinel(client: &str) -> bool {
@@ -244,27 +218,6 @@ impl Drop for Pause {
         self.ends = None;
         if let Some(keeper) = self.keeper.take() {
             keeper.join().expect("the keeper has not panicked");
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_consumer_is_busy_from_its_pop_until_it_waits_for_the_next_job() {
-        let mut consumers = BTreeSet::new();
-        for (client, is_busy) in [
-            ("id=7 flags=b db=0 cmd=hset", false),
-            ("id=7 flags=b db=0 cmd=brpop", false),
-            ("id=7 flags=N db=0 cmd=brpop", true),
-            ("id=7 flags=N db=0 cmd=hgetall", true),
-            ("id=7 flags=b db=0 cmd=hset", true),
-            ("id=7 flags=b db=0 cmd=brpop", false),
-            ("id=8 flags=b db=0 cmd=hset", false),
-        ] {
-            assert_eq!(is_busy_consumer(client, &mut consumers), is_busy, "{client}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   compare all keys, and again those that differed      writers go on
-//!   wait until the consumers of queues have no job       writers go on
+//!   wait until the consumers of queues have no job       writers go on; if they keep some, it is refused
 //!   pause | catch up | compare the rest, and the counts  writers wait; a failure only ends the pause
 //!   ban writes | catch up | take the checkpoint          neither side takes writes
 //!   open the cluster | switch | disconnect the clients | end the pause
@@ -34,6 +34,7 @@ use steadfast_service::admin::follow::FollowRequest;
 use tokio::runtime::Handle;
 
 use super::compare::{Comparison, calls_that_repair, scan};
+use super::consumers::{ConsumerWatch, RECORDING_TIME};
 use super::control::{Pause, SourceServer, WITHOUT_CUT_OVER, WRITE_BAN_SETTING};
 use super::session::replace_libraries;
 use super::source::{Info, Master, RedisSource};
@@ -54,9 +55,9 @@ const ROUNDS: usize = 3;
 /// More differing keys than this are no matter of timing.
 const DIFFERING_KEYS_MAX: usize = 500_000;
 /// For how long the cut-over waits for a moment at which no consumer has a job.
-const CONSUMER_WAIT_MAX: Duration = Duration::from_secs(10);
-/// If there is none, how long a consumer gets to record the job that it has just taken.
-const CONSUMER_TIME: Duration = Duration::from_millis(200);
+const CONSUMER_WAIT_MAX: Duration = RECORDING_TIME.saturating_mul(2);
+/// How long the pause still lasts at least, once the consumers have been checked for the last time.
+const BANNING_TIME: Duration = Duration::from_millis(250);
 /// What is assumed of Sentinels that the URL does not name.
 const UNKNOWN_DOWN_AFTER: Duration = Duration::from_secs(2);
 /// A replicator that writes no checkpoint for so long has ended.
@@ -74,6 +75,8 @@ pub(super) struct CutOver {
     pub(super) write_ban: u32,
     /// Whether an earlier cut-over has banned a master's writes.
     pub(super) had_write_ban: bool,
+    /// Whether to refuse rather than risk a job that a consumer has popped.
+    pub(super) spares_jobs: bool,
     /// Set once this process's replicator has failed.
     pub(super) is_cancelled: Arc<AtomicBool>,
 }
@@ -86,6 +89,8 @@ struct ConnectedMaster {
     differing: Vec<Key>,
     /// The value that the source had for [`WRITE_BAN_SETTING`].
     replicas_wanted: String,
+    /// `None`: the master is not known to have consumers of queues.
+    consumers: Option<ConsumerWatch>,
 }
 
 impl CutOver {
@@ -106,6 +111,7 @@ impl CutOver {
         let (pause, paused_at) = self.pause_between_jobs(&mut masters, limit).map_err(failed)?;
         let compared = self.compare_while_paused(&mut comparison, &mut masters, paused_at, limit);
         compared.map_err(|error| failed(if limit < paused_at.elapsed() { pause_too_short(limit) } else { error }))?;
+        self.check_no_job_was_taken(&mut masters).map_err(failed)?;
         self.hand_over(&mut masters).map_err(|error| interrupted(&error, &masters[0].replicas_wanted))?;
         if sentinels_limit.is_none() {
             pause.keep_until_dropped();
@@ -193,7 +199,7 @@ impl CutOver {
             })?;
             let mut replicas = server.replicas()?;
             replicas.retain_mut(|replica| replica.check_replicates(&info).inspect_err(warn_of_open_replica).is_ok());
-            Ok(ConnectedMaster { master, server, replicas, differing: Vec::new(), replicas_wanted })
+            Ok(ConnectedMaster { master, server, replicas, differing: Vec::new(), replicas_wanted, consumers: None })
         };
         self.source.masters()?.into_iter().map(connect_to).collect()
     }
@@ -224,30 +230,57 @@ impl CutOver {
         Ok(down_after.map(|it| it / 2))
     }
 
-    /// Pauses the writers, and returns since when.
-    ///
-    /// Celery pops a job, and records it by another write, which it does not repeat. A pause between the two would lose
-    /// the job. In a pause nobody gets a job, so one in which all consumers wait for their next is safe.
+    /// Pauses the writers at a moment when no [consumer](super::consumers) has a job, and returns since when.
     fn pause_between_jobs(&self, masters: &mut [ConnectedMaster], limit: Duration) -> io::Result<(Pause, Instant)> {
         let deadline = Instant::now() + CONSUMER_WAIT_MAX;
-        let mut busy = count_busy_consumers(masters)?;
-        if 0 < busy {
-            self.say(&format!("waiting for {busy} consumers of queues to finish their jobs"));
+        let mut risk = self.find_risk_to_jobs(masters)?;
+        if risk.is_some() {
+            self.say(&format!("watching the consumers of queues for at least {} s", RECORDING_TIME.as_secs()));
         }
-        while Instant::now() < deadline {
-            if busy == 0 {
+        loop {
+            if risk.is_none() {
                 let paused = pause_all(masters, limit)?;
-                if count_busy_consumers(masters)? == 0 {
+                risk = self.find_risk_to_jobs(masters)?;
+                if risk.is_none() {
                     return Ok(paused);
                 }
             }
+            if let Some(why) = risk.filter(|_| deadline <= Instant::now()) {
+                return Err(job_at_risk(&why));
+            }
             self.check_not_cancelled()?;
             std::thread::sleep(20 * POLL_INTERVAL);
-            busy = count_busy_consumers(masters)?;
+            risk = self.find_risk_to_jobs(masters)?;
         }
-        say("warning: consumers of queues stay busy, and are disconnected; a job that one has just taken can be lost");
-        disconnect_consumers(masters, limit)?;
-        pause_all(masters, limit)
+    }
+
+    /// Returns why a job may be lost if the masters took no more writes.
+    fn find_risk_to_jobs(&self, masters: &mut [ConnectedMaster]) -> io::Result<Option<String>> {
+        if !self.spares_jobs {
+            return Ok(None);
+        }
+        let mut risk = None;
+        for (index, ConnectedMaster { master, server, consumers, .. }) in masters.iter_mut().enumerate() {
+            if consumers.is_none() {
+                *consumers = ConsumerWatch::start(&self.source, (index, &*master), server)?;
+            }
+            if let Some(watch) = consumers {
+                risk = risk.or(watch.find_risk(server)?);
+            }
+        }
+        Ok(risk)
+    }
+
+    /// Ends the watch of the consumers. The pause may have ended early, and let one take a job.
+    fn check_no_job_was_taken(&self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
+        for master in masters.iter_mut().filter(|it| it.consumers.is_some()) {
+            master.server.pause_until(Some(Instant::now() + BANNING_TIME))?;
+        }
+        let risk = self.find_risk_to_jobs(masters)?;
+        for master in masters {
+            master.consumers = None;
+        }
+        risk.map_or(Ok(()), |why| Err(job_at_risk(&why)))
     }
 
     /// Waits until the cluster has all that the masters have done so far.
@@ -495,22 +528,11 @@ fn pause_all(masters: &[ConnectedMaster], limit: Duration) -> io::Result<(Pause,
     Ok((Pause::begin(masters.iter().map(|it| &it.server), paused_at + limit)?, paused_at))
 }
 
-fn count_busy_consumers(masters: &mut [ConnectedMaster]) -> io::Result<usize> {
-    masters.iter_mut().map(|it| it.server.count_busy_consumers()).sum()
-}
-
-/// Keeps consumers from taking jobs until they have connected again, while those that have a job record it.
-fn disconnect_consumers(masters: &mut [ConnectedMaster], pause_limit: Duration) -> io::Result<()> {
-    let mut count = 0;
-    for master in masters {
-        // In a pause, no job is on its way to a connection that is closed.
-        let _pause = Pause::begin(std::iter::once(&master.server), Instant::now() + pause_limit)?;
-        count += master.server.disconnect_consumers()?;
-    }
-    if 0 < count {
-        std::thread::sleep(CONSUMER_TIME);
-    }
-    Ok(())
+fn job_at_risk(why: &str) -> io::Error {
+    io::Error::other(format!(
+        "{why}, and the job would be lost if its consumer has yet to record it. Stop the workers of queues, while the \
+         producers may go on; or add --ignore-consumers, if what is popped is no job or may be lost"
+    ))
 }
 
 fn differences_error<'a>(keys: impl Iterator<Item = &'a Key> + Clone) -> io::Error {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   source --> link --> spool --> batches, command --> session --> the replayer
-//!      `-----> preflight, move_check; cut_over, compare, control
+//!      `-----> preflight, move_check; cut_over, compare, consumers, control
 //! ```
 
 use std::convert::Infallible;
@@ -39,6 +39,7 @@ use crate::outage::Outage;
 mod batches;
 mod command;
 mod compare;
+mod consumers;
 mod control;
 mod cut_over;
 mod error;
@@ -66,7 +67,8 @@ RDB file, and changes that wait, are kept in TMPDIR.
 
 A cut-over compares all keys, pauses the source's writers, catches up, makes the source refuse writes,
 opens the cluster, and disconnects the source's clients. It copies lists and streams that differ anew;
-if other keys differ, it only ends the pause. If it is interrupted, repeat it.";
+if other keys differ, it only ends the pause. It is refused while a consumer of a queue may have a job
+that it has popped and not yet recorded. If it is interrupted, repeat it.";
 
 /// With `--resync`, so many copies in a row may be lost again within [`LASTING_COPY_TIME`].
 const BRIEF_COPIES_MAX: u32 = 5;
@@ -99,6 +101,11 @@ pub struct FollowFlags {
     /// A shell command that points clients at the cluster, run once it takes writes and before they are disconnected
     #[arg(long, value_name = "COMMAND", requires = "cut_over")]
     switch: Option<String>,
+
+    /// Cut over even if a job that a consumer has just popped may be lost
+    #[arg(long, requires = "cut_over")]
+    ignore_consumers: bool,
+
     /// Only check the move: logins, TLS, eviction, notifications, room, commands, and what a cut-over needs
     #[arg(long)]
     dry_run: bool,
@@ -136,6 +143,8 @@ impl FollowFlags {
             quiet: globals.quiet,
             write_ban: write_ban_for(&client.cluster_id().await?.unwrap_or_default()),
             had_write_ban: write_bans.iter().any(Option::is_some),
+            // Where all writes are refused already, no consumer can record its job any more.
+            spares_jobs: !self.ignore_consumers && write_bans.iter().any(Option::is_none),
             is_cancelled: Arc::default(),
         };
         let is_ban_for_us = write_bans.iter().all(|it| *it == Some(cut_over.write_ban));

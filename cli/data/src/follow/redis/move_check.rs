@@ -15,6 +15,7 @@ use steadfast_client::{Client, ClientError};
 use steadfast_service::admin::follow::NodeMemoryParts;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
 
+use super::consumers::is_pop;
 use super::control::WITHOUT_CUT_OVER;
 use super::source::{Info, Master, ask, connect, field_of};
 use crate::load::cluster::{TargetCluster, is_of_older_node};
@@ -60,8 +61,6 @@ const OPERATORS_COMMANDS: [&str; 22] = [
     "slowlog",
     "sync",
 ];
-/// The commands that take a job which is then stored nowhere. Their blocking forms begin with a `b`.
-const JOB_POPS: [&str; 6] = ["lmpop", "lpop", "rpop", "zmpop", "zpopmax", "zpopmin"];
 
 /// What the masters say of themselves. They are taken to have the settings of the first.
 #[derive(Debug)]
@@ -365,14 +364,13 @@ fn judge_commands(target: &MoveTarget) -> MoveFinding {
     )
 }
 
-/// The statistics also show the consumers that a cut-over cannot see, and do so while there is time to stop them.
+/// Says that a cut-over may have to wait for consumers, while there is time to plan their stop.
 fn judge_consumers(commands: &[String]) -> Option<MoveFinding> {
-    let is_pop = |name: &&str| JOB_POPS.contains(&name.trim_start_matches('b'));
-    let pops = Vec::from_iter(commands.iter().map(String::as_str).filter(is_pop)).join(", ");
+    let pops = Vec::from_iter(commands.iter().map(String::as_str).filter(|name| is_pop(name))).join(", ");
     (!pops.is_empty()).then(|| {
         MoveFinding::risk(
             "consumers",
-            format!("Redis has run {pops}, and a cut-over can lose a job that is popped and not yet recorded"),
+            format!("Redis has run {pops}, and a cut-over is refused while a popped job may be unrecorded"),
             "stop the workers of queues for the cut-over; the producers may go on",
         )
     })
