@@ -4,7 +4,7 @@
 //! only ever sees whole files, and a file appears in an archive only once it is whole.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -17,11 +17,12 @@ use steadfast_cli::command::tool::find_tool_executable;
 use steadfast_client::api::units::parse_ms;
 use tempfile::TempDir;
 
-use self::name::{ArchivedName, name_prefix};
+use self::name::{ArchivedName, ReadNotice, name_prefix};
 use super::pending::{PendingFile, is_pending};
 
 pub(super) mod chain;
 pub(super) mod name;
+mod reading;
 pub(super) mod retention;
 pub(super) mod upkeep;
 
@@ -52,15 +53,12 @@ pub(super) struct FetchedFiles {
     _copies: Option<TempDir>,
 }
 
-/// Keeps retention from removing a stream's whole backup and the files that continue it, until it is dropped.
+/// What an archive has of some times.
 #[derive(Debug)]
-pub(super) struct ReadLock(File);
-
-impl Drop for ReadLock {
-    fn drop(&mut self) {
-        // A program that is being started shares the file for a moment, so closing it might not be enough.
-        drop(self.0.unlock());
-    }
+struct ArchiveListing {
+    /// With their sizes, ascending by time.
+    files: Vec<(ArchivedName, u64)>,
+    notices: Vec<ReadNotice>,
 }
 
 impl IncomingFile {
@@ -122,8 +120,15 @@ impl Archive {
 
     /// Returns the archive's files of these times with their sizes, ascending by time.
     pub(super) fn list(&self, times_ms: RangeInclusive<u64>) -> io::Result<Vec<(ArchivedName, u64)>> {
-        let mut files = Vec::new();
-        let parse = |name: &str| ArchivedName::parse(name).filter(|it| times_ms.contains(&it.at_ms));
+        self.list_with_notices(times_ms).map(|listing| listing.files)
+    }
+
+    fn list_with_notices(&self, times_ms: RangeInclusive<u64>) -> io::Result<ArchiveListing> {
+        let (mut files, mut notices) = (Vec::new(), Vec::new());
+        let mut parse = |name: &str| {
+            notices.extend(ReadNotice::parse(name));
+            ArchivedName::parse(name).filter(|it| times_ms.contains(&it.at_ms))
+        };
         if is_in_s3(&self.place) {
             let mut command = storage_command(&["list".as_ref(), self.place.as_ref()])?;
             // As variables, these bounds do not disturb the program of an earlier release.
@@ -135,13 +140,13 @@ impl Archive {
         } else {
             for entry in fs::read_dir(&self.place)? {
                 let entry = entry?;
-                let name = entry.file_name().to_str().and_then(parse);
+                let name = entry.file_name().to_str().and_then(&mut parse);
                 // A running stream may have removed it meanwhile.
                 files.extend(name.and_then(|name| Some((name, entry.metadata().ok()?.len()))));
             }
         }
         files.sort_by_key(|(name, _)| name.at_ms);
-        Ok(files)
+        Ok(ArchiveListing { files, notices })
     }
 
     pub(super) fn names(&self, times_ms: RangeInclusive<u64>) -> io::Result<Vec<ArchivedName>> {
@@ -194,26 +199,6 @@ impl Archive {
         Ok(FetchedFiles { directory: copies.path().to_owned(), _copies: Some(copies) })
     }
 
-    /// Locks the first file of a chain, which takes no right to write, and ends with the process. `None`: the place has no
-    /// locks, or the file cannot be opened, which its reader will report.
-    pub(super) fn lock_for_reading(&self, first: ArchivedName) -> Option<ReadLock> {
-        let file = File::open(self.local_path_of(first)?).ok()?;
-        file.lock_shared().ok().map(|()| ReadLock(file))
-    }
-
-    fn is_being_read(&self, first: ArchivedName) -> bool {
-        // NFS grants this lock only for a file that is open for writing.
-        let open =
-            |path: PathBuf| File::options().read(true).write(true).open(&path).or_else(|_| File::open(&path)).ok();
-        self.local_path_of(first)
-            .and_then(open)
-            .is_some_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
-    }
-
-    fn local_path_of(&self, name: ArchivedName) -> Option<PathBuf> {
-        (!is_in_s3(&self.place)).then(|| self.place.join(name.to_string()))
-    }
-
     /// Checks the files that make a mark, given the sizes of all. Of those in S3, it reads only the last.
     pub(super) fn check_chain(&self, chain: &[ArchivedName], sizes: &[(ArchivedName, u64)]) -> io::Result<()> {
         if let Some((name, _)) = sizes.iter().find(|(name, bytes)| *bytes == 0 && chain.contains(name)) {
@@ -236,7 +221,7 @@ impl Archive {
         Ok(())
     }
 
-    fn remove(&self, files: &[ArchivedName]) -> io::Result<()> {
+    fn remove(&self, files: &[impl ToString]) -> io::Result<()> {
         let names = Vec::from_iter(files.iter().map(ToString::to_string));
         if is_in_s3(&self.place) && !names.is_empty() {
             return run(&["delete".as_ref(), self.place.as_ref()], lines_as_input(&names)?, None).map(drop);

@@ -4,9 +4,11 @@
 //!   20261231T032336.123Z_CLUSTER.backup                 a backup, by its instant
 //!   20261231T032336.123Z-MARK_CLUSTER.backup            one that begins a change stream
 //!   20261231T032339.125Z-MARK-BASE_CLUSTER.changes      what has changed since the file with the mark BASE
+//!   BACKUP.UNTIL-READER.reading                         a restore is reading the file BACKUP, and its increments
 //! ```
 //!
 //! A mark is 16 hexadecimal digits, and `CLUSTER` the first 8 of the cluster's id. The name of an encrypted file ends with `.age`.
+//! `UNTIL` is in Unix milliseconds, and `READER` is random.
 
 use std::fmt;
 
@@ -23,6 +25,15 @@ pub(crate) struct ArchivedName {
     /// `None`: the name does not say.
     pub(crate) cluster: Option<u32>,
     pub(crate) is_encrypted: bool,
+}
+
+/// The name of an empty file that keeps retention from a backup and its increments. It is listed next to that backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ReadNotice {
+    pub(super) backup: ArchivedName,
+    /// From then on it means nothing, since its reader may have been killed.
+    pub(super) until_ms: u64,
+    pub(super) reader: u64,
 }
 
 impl ArchivedName {
@@ -57,6 +68,21 @@ impl fmt::Display for ArchivedName {
         self.cluster.iter().try_for_each(|cluster| write!(f, "_{cluster:08x}"))?;
         f.write_str(if self.base().is_some() { ".changes" } else { ".backup" })?;
         f.write_str(if self.is_encrypted { ".age" } else { "" })
+    }
+}
+
+impl ReadNotice {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (backup, numbers) = text.strip_suffix(".reading")?.rsplit_once('.')?;
+        let (until_ms, reader) = numbers.split_once('-')?;
+        let (until_ms, reader) = (until_ms.parse().ok()?, u64::from_str_radix(reader, 16).ok()?);
+        Some(Self { backup: ArchivedName::parse(backup)?, until_ms, reader }).filter(|it| it.to_string() == text)
+    }
+}
+
+impl fmt::Display for ReadNotice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}-{:016x}.reading", self.backup, self.until_ms, self.reader)
     }
 }
 
@@ -108,6 +134,16 @@ mod tests {
             assert_eq!(ArchivedName::parse(&shorter), None, "{shorter}");
         }
         assert_eq!(ArchivedName::parse("today.backup"), None);
+    }
+
+    #[test]
+    fn a_notice_is_not_taken_for_its_backup() {
+        let backup = "20261231T032336.123Z_00c0ffee.backup.age";
+        let text = format!("{backup}.1798691016123-00000000000000ff.reading");
+        let notice =
+            ReadNotice { backup: ArchivedName::parse(backup).unwrap(), until_ms: 1_798_691_016_123, reader: 255 };
+        assert_eq!(ReadNotice::parse(&text), Some(notice));
+        assert_eq!((ArchivedName::parse(&text), ReadNotice::parse(backup)), (None, None));
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! What `--keep` removes. Jobs may share a place: each removes only what no other keeps, and nothing of another cluster,
 //! since a new cluster may lack what those files hold. For the same reason, a backup stays while all later ones are less
 //! than half as large, as after a flush. So all that stay that way are together less than twice as large as the first.
-//! What a restore is reading stays until the next time. S3 has no locks, and a restore may have no right to write
-//! there, so its files stay for a while after the last restore within `--keep` can have begun to fetch them.
+//! What a restore is [reading](super::reading) stays until the next time. In S3, a restore may have no right to say
+//! so, and files therefore stay for a while after the last restore within `--keep` can have begun to fetch them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,9 +10,9 @@ use std::io;
 use steadfast_client::api::jobs::{JobKind, JobView};
 use steadfast_state::entry::jobs::RUNS_MAX;
 
-use super::name::ArchivedName;
-use super::{Archive, chain, is_in_s3};
-use crate::environment::say;
+use super::name::{ArchivedName, ReadNotice};
+use super::{Archive, ArchiveListing, chain, is_in_s3};
+use crate::environment::{say, wall_ms};
 
 /// Each file of a stream continues the one before it, so later ones than this say nothing of what is needed.
 const LOOKAHEAD_MS: u64 = 3_600_000;
@@ -32,7 +32,9 @@ impl Archive {
     ) -> io::Result<BTreeSet<u64>> {
         let judged_at_ms = last.at_ms.saturating_sub(if is_in_s3(self.place()) { FETCH_MS_MAX } else { 0 });
         let oldest_ms = judged_at_ms.saturating_sub(keep_ms);
-        let mut own = self.list(0..=oldest_ms.saturating_add(LOOKAHEAD_MS).min(last.at_ms))?;
+        let now_ms = wall_ms();
+        let ArchiveListing { files: mut own, notices } =
+            self.list_with_notices(0..=oldest_ms.saturating_add(LOOKAHEAD_MS).min(last.at_ms))?;
         own.retain(|(it, _)| it.cluster == last.cluster && it.mark.is_some() == last.mark.is_some());
         let names = Vec::from_iter(own.iter().map(|(name, _)| *name));
         let mut keepers = BTreeSet::new();
@@ -44,7 +46,11 @@ impl Archive {
                 "warning: {backup} stays, since later backups are less than half as large; delete it once you no longer need it"
             ));
         }
-        spared.extend(unneeded.iter().copied().filter(|it| it.base().is_none() && self.is_being_read(*it)));
+        spared.extend(unneeded.iter().copied().filter(|it| it.base().is_none() && self.is_locked(*it)));
+        let (lapsed, valid): (Vec<ReadNotice>, Vec<ReadNotice>) =
+            notices.into_iter().partition(|it| it.until_ms < now_ms);
+        spared.extend(valid.iter().map(|it| it.backup));
+        spared.dedup();
         for backup in spared {
             let marks = chain::marks_from(&names, backup);
             unneeded.retain(|file| *file != backup && file.base().is_none_or(|base| !marks.contains(&base)));
@@ -56,7 +62,8 @@ impl Archive {
                 .map(|job| keepers.insert(job.view.id))
                 .is_none()
         });
-        self.remove(&unneeded).map(|()| keepers)
+        self.remove(&unneeded)?;
+        self.remove(&lapsed).map(|()| keepers)
     }
 }
 

@@ -79,7 +79,12 @@ pub(super) fn open(place: &Path, mut choice: ArchiveChoice<'_>, key: Option<&Pat
     };
     let archive = Archive::new(if is_file { place.parent().unwrap_or(place) } else { place }, key);
     if is_file {
-        let fetched = archive.fetch(&[name.to_string()]).map_err(unusable)?;
+        let fetch = || archive.fetch(&[name.to_string()]);
+        let fetched = match ArchivedName::parse(&name) {
+            Some(backup) => archive.sparing(backup, fetch),
+            None => fetch(),
+        };
+        let fetched = fetched.map_err(unusable)?;
         return File::open(fetched.path_of(&name)).map(Some).map_err(unusable);
     }
     let catalogue = Catalogue::read(archive).map_err(unusable)?;
@@ -152,11 +157,15 @@ fn files_of_one_cluster(
     let files_of = |id: Option<u32>| {
         files.iter().filter(|it| it.cluster.is_none() || it.cluster == id).copied().collect::<Vec<_>>()
     };
+    // This takes downloads, before that of the instant.
+    let are_heirs = |line: &[&(u32, (u64, u64))]| {
+        catalogue.sparing(choice.at_ms, || line.windows(2).all(|it| catalogue.is_heir(it[1].0, it[0].0)))
+    };
     let why = match (&Vec::from_iter(meant)[..], choice.cluster) {
         _ if Mutant::ArchiveMixesClusters.is_enabled() => return Ok(files.to_vec()),
         ([], None) => return Ok(files.to_vec()),
         ([(only, _)], _) => return Ok(files_of(Some(*only))),
-        (several @ [.., (youngest, _)], None) if several.windows(2).all(|it| catalogue.is_heir(it[1].0, it[0].0)) => {
+        (several @ [.., (youngest, _)], None) if are_heirs(several) => {
             say(&format!(
                 "warning: {} has the files of several clusters; taking {youngest:08x}, which was made from the others. --cluster chooses another",
                 place.display()

@@ -55,10 +55,21 @@ impl Catalogue {
     pub(super) fn open(&self, chain: &[ArchivedName]) -> io::Result<File> {
         let real_name = |name: String| self.real_names.get(&name).cloned().unwrap_or(name);
         let names = Vec::from_iter(chain.iter().map(ToString::to_string).map(real_name));
-        let _lock = chain.first().and_then(|first| self.archive.lock_for_reading(*first));
-        let fetched = self.archive.fetch(&names)?;
-        let paths = Vec::from_iter(names.iter().map(|name| fetched.path_of(name)));
-        if let [only] = &paths[..] { File::open(only) } else { compose(&paths) }
+        let first = *chain.first().ok_or_else(|| io::Error::other("there is no file"))?;
+        self.archive.sparing(first, || {
+            let fetched = self.archive.fetch(&names)?;
+            let paths = Vec::from_iter(names.iter().map(|name| fetched.path_of(name)));
+            if let [only] = &paths[..] { File::open(only) } else { compose(&paths) }
+        })
+    }
+
+    /// Runs `work`, while retention spares the files of an instant, or of the latest.
+    pub(super) fn sparing<T>(&self, at_ms: Option<u64>, work: impl FnOnce() -> T) -> T {
+        let last = self.files.iter().rfind(|it| at_ms.is_none_or(|at_ms| it.at_ms <= at_ms));
+        match last.and_then(|last| chain::chain_to(&self.files, *last)) {
+            Some(files) => self.archive.sparing(files[0], work),
+            None => work(),
+        }
     }
 
     /// Whether a cluster has begun with all that an older one has stored here, or was recovered from that one. If a file
