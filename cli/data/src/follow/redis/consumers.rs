@@ -6,6 +6,8 @@
 //!
 //! - The master's stream has a recent pop. Unlike its statistics, the stream lacks the pops that found nothing.
 //! - A client's last pop may have found a job, however long ago, and it has not asked for the next.
+//!
+//! Only a blocking pop shows that a Redis has such consumers at all. The others also serve to shorten a list.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and these threads may block")]
 
@@ -71,19 +73,25 @@ pub(super) fn is_pop(name: &str) -> bool {
     POPS.contains(&name.trim_start_matches('b'))
 }
 
+pub(super) fn is_blocking_pop(name: &str) -> bool {
+    name.starts_with('b') && is_pop(name)
+}
+
 impl ConsumerWatch {
-    /// `index` is the master's place among all. `None`: nobody has popped anything there.
+    /// `index` is the master's place among all. `None`: nobody has run a blocking pop there.
     pub(super) fn start(
         source: &RedisSource,
         (index, master): (usize, &Master),
         server: &mut SourceServer,
     ) -> io::Result<Option<Self>> {
         // The statistics may have been reset.
-        let mut busy = BTreeSet::new();
-        update_busy_clients(&mut busy, &server.list_clients("normal")?, Duration::ZERO);
-        if busy.is_empty() && !server.info("commandstats")?.called_commands().any(is_pop) {
+        let clients = server.list_clients("normal")?;
+        let mut last_commands = clients.split_whitespace().filter_map(|field| field.strip_prefix("cmd="));
+        if !last_commands.any(is_blocking_pop) && !server.info("commandstats")?.called_commands().any(is_blocking_pop) {
             return Ok(None);
         }
+        let mut busy = BTreeSet::new();
+        update_busy_clients(&mut busy, &clients, Duration::ZERO);
         let info = server.info("replication")?;
         let (id, mut offset) =
             info.get("master_replid").zip(info.number("master_repl_offset")).ok_or_else(|| unexpected("INFO"))?;

@@ -15,7 +15,7 @@ use steadfast_client::{Client, ClientError};
 use steadfast_service::admin::follow::NodeMemoryParts;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
 
-use super::consumers::is_pop;
+use super::consumers::{is_blocking_pop, is_pop};
 use super::control::WITHOUT_CUT_OVER;
 use super::source::{Info, Master, ask, connect, field_of};
 use crate::load::cluster::{TargetCluster, is_of_older_node};
@@ -367,10 +367,15 @@ fn judge_commands(target: &MoveTarget) -> MoveFinding {
 /// Says that a cut-over may have to wait for consumers, while there is time to plan their stop.
 fn judge_consumers(commands: &[String]) -> Option<MoveFinding> {
     let pops = Vec::from_iter(commands.iter().map(String::as_str).filter(|name| is_pop(name))).join(", ");
+    let risk = if commands.iter().any(|name| is_blocking_pop(name)) {
+        "is refused while a popped job may be unrecorded"
+    } else {
+        "cannot tell whether those take jobs that are yet to be recorded"
+    };
     (!pops.is_empty()).then(|| {
         MoveFinding::risk(
             "consumers",
-            format!("Redis has run {pops}, and a cut-over is refused while a popped job may be unrecorded"),
+            format!("Redis has run {pops}, and a cut-over {risk}"),
             "stop the workers of queues for the cut-over; the producers may go on",
         )
     })
