@@ -271,6 +271,26 @@ mod tests {
     }
 
     #[test]
+    fn late_messages_do_not_make_right_clocks_slow() {
+        let (mut samples, voters) = (PeerClockSamples::default(), [node_ids(&[1, 2, 3])]);
+        for (sent_ms, delay_ms) in [(1_000, 2), (2_000, 300), (3_000, 40)] {
+            let now_ms = sent_ms + delay_ms;
+            for peer in node_ids(&[2, 3]) {
+                samples.observe(peer, sent_ms, ms(now_ms));
+            }
+            assert_eq!(samples.lower_median(&voters, ME, now_ms, ms(now_ms)), Some(now_ms));
+        }
+    }
+
+    #[test]
+    fn clock_that_is_set_back_counts_once_its_earlier_samples_have_expired() {
+        let mut samples = PeerClockSamples::default();
+        samples.observe(NodeId(2), 90_000, ms(1_000));
+        samples.observe(NodeId(2), 2_000, ms(2_000));
+        assert_eq!(samples.lower_median(&[node_ids(&[2])], ME, 0, ms(6_001)), Some(6_001));
+    }
+
+    #[test]
     fn only_fresh_peer_clock_samples_are_kept() {
         let mut samples = PeerClockSamples::default();
         for node in 2..1_000 {
