@@ -47,14 +47,19 @@ mod model;
 /// Samples of peers' clocks that are older than this are ignored.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
 
+/// A peer's clock that seems at most this far behind this node's agrees with it: even a prompt sample is late by its
+/// transit, and by the rounding to milliseconds.
+const PROMPT_DELAY_MS_MAX: u64 = 5;
+
 /// Log time, the clock by which a shard's keys expire, may run slower or faster than real time by one part in this
 /// many.
 const SLEW_DIVISOR: u32 = 20;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerClockSamples {
-    /// At most one sample per node that reported in the last [`SAMPLE_AGE_MAX`].
-    by_peer: BTreeMap<NodeId, PeerClockSample>,
+    /// For each node that reported in the last [`SAMPLE_AGE_MAX`], the samples that no later one has overtaken, oldest
+    /// first. A delay makes a clock seem slow, so the first that is still fresh is the best.
+    by_peer: BTreeMap<NodeId, Vec<PeerClockSample>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -79,8 +84,10 @@ pub(crate) struct LogTimestampClock {
 impl PeerClockSamples {
     /// Records the wall clock that `peer` just reported.
     pub(crate) fn observe(&mut self, peer: NodeId, wall_ms: u64, boottime: Duration) {
-        self.by_peer.retain(|_, sample| sample.is_fresh(boottime));
-        self.by_peer.insert(peer, PeerClockSample { wall_ms, at: boottime });
+        self.by_peer.retain(|_, samples| samples.iter().any(|it| it.is_fresh(boottime)));
+        let samples = self.by_peer.entry(peer).or_default();
+        samples.retain(|it| Some(wall_ms) < it.wall_ms_at(boottime));
+        samples.push(PeerClockSample { wall_ms, at: boottime });
     }
 
     /// Returns the lower median of the wall clocks of a majority of the voters, as of now.  In a joint membership there
@@ -95,7 +102,15 @@ impl PeerClockSamples {
         boottime: Duration,
     ) -> Option<u64> {
         let clock = |node: &NodeId| {
-            if *node == me { Some(own_wall_ms) } else { self.by_peer.get(node)?.wall_ms_at(boottime) }
+            if *node == me {
+                return Some(own_wall_ms);
+            }
+            let wall_ms = self.by_peer.get(node)?.iter().find_map(|it| it.wall_ms_at(boottime))?;
+            Some(if own_wall_ms <= wall_ms.saturating_add(PROMPT_DELAY_MS_MAX) {
+                wall_ms.max(own_wall_ms)
+            } else {
+                wall_ms
+            })
         };
         let medians = voters.iter().map(|set| {
             let mut clocks: Vec<u64> = set.iter().filter_map(clock).collect();
