@@ -204,3 +204,14 @@ fn a_resent_message_is_added_once() {
         ("XCFGSET x IDMP-MAXSIZE 0", "-ERR IDMP-MAXSIZE must be between 1 and 10000 entries"),
     ]);
 }
+
+#[test]
+fn unsorted_places_come_in_the_order_of_redis() {
+    check_replies(&[
+        ("GEOADD g 13.36 38.11 a 15.08 37.5 b 12.5 41.9 c 9.1 39.2 d 14.5 35.9 e 10.2 36.8 f", ":6"),
+        ("GEORADIUS g 13 38 500 km", "*6 $1 a $1 b $1 c $1 e $1 d $1 f"),
+        ("GEOSEARCH g FROMMEMBER d BYBOX 1200 900 km", "*6 $1 f $1 d $1 e $1 a $1 b $1 c"),
+        ("GEOADD poles 45 65 near -135 85.05 beyond", ":2"),
+        ("GEORADIUSBYMEMBER poles near 5009431 m", "*2 $4 near $6 beyond"),
+    ]);
+}
