@@ -16,7 +16,7 @@ use std::f64::consts::PI;
 use std::ops::Range;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, Value};
+use steadfast_codec::types::{Key, ReleaseVersion, Value};
 
 use super::add::{ZADD, ZaddCondition, add_members};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
@@ -246,6 +246,11 @@ const LATITUDES: Range<f64> = -85.051_128_78..85.051_128_78;
 const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
 /// Most geohash cells per side of the search rectangle: fewer, larger cells hold more members that are too far.
 const CELLS_MAX: u64 = 4;
+/// Half the equator on a web map, from which Redis derives the size of the cells that it searches.
+const HALF_MAP_WIDTH_M: f64 = 20_037_726.37;
+/// The cells that Redis searches, in its order: each so many columns east and rows north of the centre's.
+const REDIS_CELL_ORDER: [(i64, i64); 9] =
+    [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 /// Most arguments of one call that stores places.
 const STORED_AT_ONCE: usize = 4_096;
 const TOO_LARGE_HINT: &str = "search a smaller area, or ask for fewer by COUNT";
@@ -411,12 +416,50 @@ impl GeoShape {
         is_within.then_some(distance)
     }
 
-    /// Returns disjoint score ranges that cover this shape around `centre`. They may include places outside it.
-    fn covering_score_ranges(self, centre: GeoPoint) -> Vec<Range<u64>> {
-        let (across, along) = match self {
+    /// Returns how far the shape extends to the east, and to the north.
+    fn half_sides(self) -> (f64, f64) {
+        match self {
             Self::Circle { radius } => (radius, radius),
             Self::Rectangle { width, height } => (width / 2.0, height / 2.0),
+        }
+    }
+
+    /// Returns the bits of each coordinate that name one of the cells in which Redis searches for this shape.
+    fn redis_cell_bits(self, centre: GeoPoint) -> u32 {
+        let (across, along) = self.half_sides();
+        let reach = if let Self::Circle { radius } = self { radius } else { across.hypot(along) };
+        let doublings = (0_u32..31).find(|count| HALF_MAP_WIDTH_M <= reach * f64::from(1_u32 << count)).unwrap_or(31);
+        // Cells are narrower near the poles.
+        let polar_bits = u32::from(66.0 < centre.latitude.abs()) + u32::from(80.0 < centre.latitude.abs());
+        let bits = doublings.saturating_sub(1 + polar_bits).clamp(1, COORDINATE_BITS);
+
+        let up = (along / EARTH_RADIUS_M).to_degrees();
+        let aside = (across / EARTH_RADIUS_M / (centre.latitude.abs() + up).to_radians().cos()).to_degrees();
+        let side = f64::from(1_u32 << bits);
+        let neighbours_cover = |at: f64, margin: f64, range: Range<f64>| {
+            let cell = (range.end - range.start) / side;
+            let place = ((at - range.start) / cell).floor();
+            let start_of = |place: f64| range.start + place.rem_euclid(side) * cell;
+            start_of(place - 1.0) <= at - margin && at + margin <= start_of(place + 1.0) + cell
         };
+        let is_covered =
+            neighbours_cover(centre.longitude, aside, LONGITUDES) && neighbours_cover(centre.latitude, up, LATITUDES);
+        if is_covered { bits } else { (bits - 1).max(1) }
+    }
+
+    /// Puts matches that ascend by score in the order in which Redis finds them, because programs show them like that.
+    fn order_as_redis(self, centre: GeoPoint, found: &mut [(f64, ScoredMember<'_>)]) {
+        let bits = self.redis_cell_bits(centre);
+        let cell_of = |score: f64| saturating_u64(score) >> (2 * (COORDINATE_BITS - bits));
+        let middle = cell_of(centre.to_score());
+        let moved = |place: u64, by: i64| spread_bits(compact_bits(place).wrapping_add_signed(by) % (1_u64 << bits));
+        let cells = REDIS_CELL_ORDER.map(|(east, north)| moved(middle, north) | moved(middle >> 1, east) << 1);
+        found.sort_by_key(|(_, it)| cells.iter().position(|cell| *cell == cell_of(it.score)).unwrap_or(cells.len()));
+    }
+
+    /// Returns disjoint score ranges that cover this shape around `centre`. They may include places outside it.
+    fn covering_score_ranges(self, centre: GeoPoint) -> Vec<Range<u64>> {
+        let (across, along) = self.half_sides();
         // No place is farther than that, and more cells could not be counted.
         let up = (along / EARTH_RADIUS_M).to_degrees().min(180.0);
         let (south, north) = (centre.latitude - up, centre.latitude + up);
@@ -568,6 +611,8 @@ impl GeoSearchArgs {
             if descending {
                 found.reverse();
             }
+        } else if ReleaseVersion::V0_6 <= view.release() {
+            self.area.order_as_redis(centre, &mut found);
         }
         found.truncate(self.count.unwrap_or(usize::MAX));
         Ok(found)
