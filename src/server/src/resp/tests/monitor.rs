@@ -86,3 +86,19 @@ fn monitor_shows_the_commands_of_a_script() {
         }
     });
 }
+
+#[test]
+fn resetstat_resets_the_counts_of_expiry_and_connections() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        for _ in 0..2 {
+            client.run_inline("CONFIG RESETSTAT\r\nSET a 1 PX 50\r\nHSET h f 1 g 1\r\nHPEXPIRE h 50 FIELDS 1 f").await;
+            // Simulated time.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let info = client.run_inline("INFO stats").await;
+            for line in [" total_connections_received:0 ", " expired_keys:1 ", " expired_subkeys:1 "] {
+                assert!(info.contains(line), "{line} in {info}");
+            }
+        }
+    });
+}

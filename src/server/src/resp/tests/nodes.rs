@@ -412,3 +412,23 @@ fn a_scan_goes_on_at_another_node_although_its_node_and_its_key_are_gone() {
         assert!(names(true).all(|name| seen.contains(&name)), "{seen}");
     });
 }
+
+#[test]
+fn info_at_a_follower_counts_what_was_acknowledged_before() {
+    with_nodes(3, 1, async |nodes| {
+        let leader = nodes.leader(0);
+        let follower = (leader + 1) % 3;
+        nodes.network.set_link_delay(&format!("m{leader}"), &format!("m{follower}"), Duration::from_millis(40));
+        assert_eq!(nodes.ask(leader, "SET a 1").await, "+OK");
+        let info = nodes.ask(follower, "INFO keyspace").await;
+        assert!(info.contains(" db0:keys=1,"), "{info}");
+
+        // Monitors need an answer most when there is no majority.
+        for at in [follower, leader] {
+            nodes.cut_off(at);
+            let started = Instant::now();
+            assert!(nodes.ask(at, "INFO keyspace").await.contains(" db0:keys=1,"));
+            assert!(started.elapsed() < Duration::from_millis(300), "{:?}", started.elapsed());
+        }
+    });
+}
