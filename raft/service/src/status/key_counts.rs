@@ -1,15 +1,16 @@
-//! The numbers of keys in each database, for monitors. They come from any replica, so they need no majority.
+//! The numbers of keys in each database, for monitors. They come from any replica, which first tries to catch up, so they
+//! are current while there is a majority, and need none.
 
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use steadfast_codec::types::{Database, ShardId};
 use steadfast_codec::{Feature, layout};
 use steadfast_io::transport::call::{PeerCall, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::replica::Shard;
 use steadfast_state::entry::meta::ShardRecord;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::StatusHandle;
 use crate::node_groups::CoveredShard;
@@ -18,6 +19,8 @@ use crate::node_groups::CoveredShard;
 pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<KeyCounts>> =
     PeerCall::new(PeerRequestKind::KeyCounts).needs(Feature::KeyCounts).timeout(Duration::from_millis(300));
 
+/// How long a replica tries to catch up before it counts.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(200);
 /// How long a count waits for the children of a split or merge to open.
 const CHILD_WAIT_MAX: Duration = Duration::from_secs(1);
 const RECOUNT_INTERVAL: Duration = Duration::from_millis(10);
@@ -57,6 +60,14 @@ impl<'a> StatusHandle<'a> {
                 }
             }
             sums
+        })
+    }
+
+    /// Waits briefly until this node's replicas have applied what was acknowledged before the call.
+    pub fn catch_up_briefly(self) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let replicas = self.node.local_data_shards();
+            join_all(replicas.iter().map(catch_up_briefly)).await;
         })
     }
 
@@ -112,8 +123,14 @@ impl<'a> StatusHandle<'a> {
     }
 }
 
+async fn catch_up_briefly(replica: &Shard) {
+    let deadline = Instant::now() + CATCH_UP_TIME_MAX;
+    let (_cursor, _is_finished) =
+        join(timeout_at(deadline, replica.settled_cursor(deadline)), replica.wait_briefly_for_finish()).await;
+}
+
 pub(crate) async fn count_keys(replica: &Shard) -> Vec<KeyCounts> {
-    replica.wait_briefly_for_finish().await;
+    catch_up_briefly(replica).await;
     let applied = replica.read_applied_state();
     let counts = Database::all().map(|db| applied.state.keyspace().count_keys(db));
     counts.map(|(keys, expiring_keys)| KeyCounts { keys: keys as u64, expiring_keys: expiring_keys as u64 }).collect()

@@ -86,6 +86,8 @@ pub(crate) struct RedisPortState {
     pub(crate) consistency: ReadConsistency,
     pub(crate) began: Instant,
     pub(crate) counters: PerThreadCounters,
+    /// What `INFO` subtracts from the counts that go on after `CONFIG RESETSTAT`.
+    pub(super) counts_at_reset: Mutex<[u64; 7]>,
     slow_commands: Mutex<SlowCommands>,
     /// Commands quicker than this are not recorded in `slow_commands`, and need not take its lock.
     slow_from_us: AtomicU64,
@@ -141,6 +143,7 @@ impl RedisPortState {
             began: Instant::now(),
             consistency: ReadConsistency::Linearizable,
             counters: PerThreadCounters::new(node.threads().count()),
+            counts_at_reset: Mutex::default(),
             slow_from_us: slow_commands.settings_mut().recorded_from_us().into(),
             slow_commands: slow_commands.into(),
             node,

@@ -9,6 +9,7 @@ use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::failure::Failure;
 
+use super::info::shared_counts;
 use crate::resp::command::ConnectionCommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
 use crate::resp::command::{ConnectionCommandContext, RedisSubcommandSpec, RespHandlerResult, UNLIMITED_ARGS};
@@ -17,7 +18,7 @@ use crate::resp::reply::{request_error_reply, text_reply};
 
 pub(super) const SUBCOMMANDS: &[RedisSubcommandSpec] = &[
     RedisSubcommandSpec("GET", 1..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(config_get(&it.session.port, it.args)))),
-    RedisSubcommandSpec("RESETSTAT", 0..=0, &[Admin], Immediate(reset_stats)),
+    RedisSubcommandSpec("RESETSTAT", 0..=0, &[Admin], Async(|it| Box::pin(reset_stats(it)))),
     // What `CONFIG SET` changes for the cluster is on disk before it is answered.
     RedisSubcommandSpec("REWRITE", 0..=0, &[Admin], Immediate(|_| Ok(RedisReply::Done))),
     RedisSubcommandSpec("SET", 2..=UNLIMITED_ARGS, &[Admin, Audit("CONFIG SET")], Async(|it| Box::pin(config_set(it)))),
@@ -35,9 +36,13 @@ fn is_tuning(name: &[u8]) -> bool {
     TUNINGS.split(' ').any(|pattern| glob_matches(pattern.as_bytes(), &name.to_ascii_lowercase()))
 }
 
-fn reset_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    it.session.port.counters.reset();
-    it.session.port.node.hits().reset();
+async fn reset_stats(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
+    let port = &it.session.port;
+    // Or a follower would count afterwards what had expired before.
+    port.node.status().catch_up_briefly().await;
+    *port.counts_at_reset.lock() = shared_counts(port).map(|(_, count)| count);
+    port.counters.reset();
+    port.node.hits().reset();
     Ok(RedisReply::Done)
 }
 

@@ -112,11 +112,14 @@ pub(super) async fn handle_info(
     ConnectionCommandContext { session, args: asked, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
     let sentinel_port = session.is_sentinel.then(|| session.client.local_port());
+    // Counting has the replicas catch up, which makes the other sections current too.
+    let has_keyspace = !session.is_sentinel && is_asked(asked, "Keyspace", true);
+    let counts = if has_keyspace { Some(session.port.node.status().key_counts().await) } else { None };
     let mut lines =
         node_sections(&Asker { port: &session.port, sentinel_port, redis_mode: session.redis_mode() }, asked);
-    if !session.is_sentinel && is_asked(asked, "Keyspace", true) {
+    if let Some(counts) = counts {
         lines.begin_section("Keyspace");
-        let counts = Database::all().zip(session.port.node.status().key_counts().await);
+        let counts = Database::all().zip(counts);
         for (db, KeyCounts { keys, expiring_keys }) in counts.filter(|(_, it)| 0 < it.keys) {
             lines.add(&format!("db{db}"), format_args!("keys={keys},expires={expiring_keys},avg_ttl=0"));
         }
@@ -215,15 +218,26 @@ fn write_persistence_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSec
     lines.add("aof_last_write_status", status(port.node.status().is_disk_full()));
 }
 
-fn write_stats_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionText) {
-    lines.add("total_connections_received", port.clients.connections_ever_accepted());
-    lines.add("rejected_connections", port.connections.rejected_count());
+/// Returns the counts that others read too, so that `CONFIG RESETSTAT` cannot set them back.
+pub(super) fn shared_counts(port: &RedisPortState) -> [(&'static str, u64); 7] {
     let removed = port.node.status().removed_key_counts();
-    lines.add("expired_keys", removed.expired);
-    lines.add("expired_subkeys", removed.expired_fields);
-    lines.add("evicted_keys", removed.evicted);
-    lines.add("total_net_input_bytes", port.traffic.input_bytes.load(Relaxed));
-    lines.add("total_net_output_bytes", port.traffic.output_bytes.load(Relaxed));
+    [
+        ("total_connections_received", port.clients.connections_ever_accepted()),
+        ("rejected_connections", port.connections.rejected_count()),
+        ("expired_keys", removed.expired),
+        ("expired_subkeys", removed.expired_fields),
+        ("evicted_keys", removed.evicted),
+        ("total_net_input_bytes", port.traffic.input_bytes.load(Relaxed) as u64),
+        ("total_net_output_bytes", port.traffic.output_bytes.load(Relaxed) as u64),
+    ]
+}
+
+fn write_stats_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionText) {
+    let at_reset = *port.counts_at_reset.lock();
+    for ((name, count), earlier) in shared_counts(port).into_iter().zip(at_reset) {
+        // A replica that leaves the node takes its counts along.
+        lines.add(name, count.saturating_sub(earlier));
+    }
     let [commands, input_bytes, output_bytes] = port.rates.lock().per_second;
     lines.add("instantaneous_ops_per_sec", commands);
     for (name, bytes) in [("instantaneous_input_kbps", input_bytes), ("instantaneous_output_kbps", output_bytes)] {
