@@ -21,7 +21,7 @@ fn clearing_the_cache_in_database_1_leaves_the_queue_in_database_0() {
         let listed = cache.run_inline("KEYS *\r\nDBSIZE\r\nSCAN 0 MATCH p*").await;
         assert_eq!(listed, "*2 $4 jobs $4 page :2 *2 $1 0 *1 $4 page");
         let info = cache.run_inline("INFO keyspace\r\nCLIENT INFO\r\nCONFIG GET databases").await;
-        for part in ["db0:keys=1,expires=0,avg_ttl=0 db1:keys=2,expires=1,", " db=1 ", "databases $2 16"] {
+        for part in ["db0:keys=1,expires=0,avg_ttl=0,subexpiry=0 db1:keys=2,expires=1,", " db=1 ", "databases $2 16"] {
             assert!(info.contains(part), "{info}");
         }
         assert_eq!(cache.run_inline("FLUSHDB\r\nDBSIZE\r\nRANDOMKEY\r\nSET a 1").await, "+OK :0 $-1 +OK");

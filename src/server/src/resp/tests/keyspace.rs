@@ -21,7 +21,8 @@ fn keyspace_commands_run_in_their_place_in_a_transaction() {
         assert_eq!(exec(&mut client, &commands).await, replies);
         let commands = ["SELECT 1", "SET c 1", "FLUSHDB", "SET d 1", "INFO", "FLUSHALL", "SET e 1"];
         let replies = exec(&mut client, &commands).await;
-        let keyspace = "# Keyspace db0:keys=2,expires=0,avg_ttl=0 db1:keys=1,expires=0,avg_ttl=0 +OK +OK";
+        let keyspace =
+            "# Keyspace db0:keys=2,expires=0,avg_ttl=0,subexpiry=0 db1:keys=1,expires=0,avg_ttl=0,subexpiry=0 +OK +OK";
         assert!(replies.contains(" connected_clients:1 ") && replies.ends_with(keyspace), "{replies}");
         assert_eq!(client.run_inline("KEYS *\r\nSELECT 0\r\nDBSIZE").await, "*1 $1 e +OK :0");
         client.run_inline("WATCH a\r\nSET a 1").await;
@@ -100,8 +101,32 @@ fn a_miss_lease_is_no_key_in_any_count() {
             assert_eq!(eval(&mut client, "return redis.call('dbsize')").await, ":1");
             assert_eq!(
                 client.run_inline("INFO keyspace").await.split(' ').next_back(),
-                Some("db0:keys=1,expires=0,avg_ttl=0")
+                Some("db0:keys=1,expires=0,avg_ttl=0,subexpiry=0")
             );
+        });
+    }
+}
+
+#[test]
+fn info_counts_the_hashes_with_expiring_fields_of_each_database() {
+    for shards in [1, 3] {
+        with_port(shards, async |port| {
+            let mut client = RespTestClient::connect(&port);
+            for (commands, expected) in [
+                ("HSET a f 1 g 1\r\nHSET b f 1 g 1\r\nHSET plain f 1", "0"),
+                ("HEXPIRE a 100 FIELDS 2 f g\r\nHEXPIRE b 100 FIELDS 1 f\r\nHEXPIRE a 50 FIELDS 1 g", "2"),
+                ("COPY a c DB 2\r\nCOPY a d\r\nCOPY a d REPLACE", "3 1"),
+                ("EVAL \"redis.call('del', 'a') error('undone')\" 0", "3 1"),
+                ("HDEL b f\r\nSET d string", "1 1"),
+                ("FLUSHDB\r\nSET a 1", "0 1"),
+                ("SELECT 2\r\nHPERSIST c FIELDS 2 f g", "0 0"),
+            ] {
+                client.run_inline(commands).await;
+                for info in [client.run_inline("INFO keyspace").await, exec(&mut client, &["INFO keyspace"]).await] {
+                    let counts = info.split(' ').filter_map(|line| Some(line.split_once(",subexpiry=")?.1));
+                    assert_eq!(counts.collect::<Vec<_>>().join(" "), expected, "{commands}: {info}");
+                }
+            }
         });
     }
 }

@@ -469,7 +469,7 @@ fn info_has_the_fields_that_exporters_read() {
             "rdb_last_bgsave_status:ok",
             "aof_last_write_status:ok",
             "cluster_enabled:0",
-            "db0:keys=2,expires=1,avg_ttl=0",
+            "db0:keys=2,expires=1,avg_ttl=0,subexpiry=0",
         ] {
             assert!(info.contains(&format!(" {line} ")), "{line} in {info}");
         }
@@ -482,6 +482,6 @@ fn info_has_the_fields_that_exporters_read() {
         let stats = client.run_inline("INFO stats").await;
         assert!(["49", "50"].iter().any(|it| stats.contains(&format!(" instantaneous_ops_per_sec:{it} "))), "{stats}");
         let one = client.run_inline("INFO keyspace").await;
-        assert!(one.ends_with("# Keyspace db0:keys=2,expires=1,avg_ttl=0"), "{one}");
+        assert!(one.ends_with("# Keyspace db0:keys=2,expires=1,avg_ttl=0,subexpiry=0"), "{one}");
     });
 }

@@ -241,11 +241,16 @@ fn scripts_forget_the_subscribers_of_a_silent_node_and_count_them_again_when_it_
 fn info_counts_the_keys_of_shards_on_other_nodes() {
     with_nodes(5, 5, async |nodes| {
         nodes.ask(0, &(0..40).map(|key| format!("SET {key} v\r\n")).collect::<String>()).await;
-        nodes.ask(0, "SELECT 3\r\nSET a v EX 100\r\nSET b v").await;
+        nodes.ask(0, "SELECT 3\r\nSET a v EX 100\r\nHSETEX b EX 100 FIELDS 1 f v").await;
         sleep(Duration::from_secs(1)).await;
         for at in 0..5 {
             let info = nodes.ask(at, "INFO keyspace").await;
-            assert!(info.ends_with(" db0:keys=40,expires=0,avg_ttl=0 db3:keys=2,expires=1,avg_ttl=0"), "{info}");
+            assert!(
+                info.ends_with(
+                    " db0:keys=40,expires=0,avg_ttl=0,subexpiry=0 db3:keys=2,expires=1,avg_ttl=0,subexpiry=1"
+                ),
+                "{info}"
+            );
         }
     });
 }
