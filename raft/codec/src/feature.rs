@@ -187,6 +187,8 @@ features! {
         RecordedNotifyFlags,
         /// A script's reply names the commands that it has run, for `MONITOR` and the audit log.
         ScriptCalls,
+        /// A replica's counts of keys include the hashes with expiring fields.
+        ExpiringHashCounts,
         /// All nodes learn which scripts were killed, so that no later leader starts them again.
         LastingKills,
         /// Nodes tell each other which keys their blocked clients wait for.

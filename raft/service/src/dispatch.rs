@@ -45,7 +45,7 @@ use super::keys::consumer_polls::CONSUMER_POLLS;
 use super::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use super::keys::views::VIEW;
 use super::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS, InspectionTopic};
-use super::status::key_counts::{KEY_COUNTS, KeyCounts, count_keys};
+use super::status::key_counts::{KEY_AND_HASH_COUNTS, KEY_COUNTS, KeyCounts, count_keys};
 use super::status::probe::PROBE_HISTORY;
 use super::{Node, NodeInner};
 
@@ -155,7 +155,8 @@ impl NodeInner {
                 SUBSCRIBER_COUNTS.serve(body, move |it| ready(Ok(self.channels.apply_update(from, it))))
             }
             Kind::Waiters => WAITERS.serve(body, move |it| ready(Ok(self.waiters.apply_update(from, it)))),
-            Kind::KeyCounts => KEY_COUNTS.serve(body, async move |()| self.count_keys(group).await),
+            Kind::KeyCounts => KEY_COUNTS.serve(body, async move |()| self.count_keys_alone(group).await),
+            Kind::KeyAndHashCounts => KEY_AND_HASH_COUNTS.serve(body, async move |()| self.count_keys(group).await),
             Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |it| self.set_notify_flags(it).await),
             Kind::ShardEvents => {
                 SHARD_EVENTS.serve(body, async move |it| self.feed.handle_shard_events(group, it).await)
@@ -198,6 +199,11 @@ impl NodeInner {
 
     async fn count_keys(&self, group: GroupId) -> Result<Repeated<KeyCounts>, PeerRequestRefusal> {
         Ok(Repeated(count_keys(&self.replica_or_refuse(group)?).await))
+    }
+
+    async fn count_keys_alone(&self, group: GroupId) -> Result<Repeated<(u64, u64)>, PeerRequestRefusal> {
+        let Repeated(counts) = self.count_keys(group).await?;
+        Ok(Repeated(counts.iter().map(|it| (it.keys, it.expiring_keys)).collect()))
     }
 
     fn kill_slow_scripts(&self) -> bool {

@@ -154,10 +154,12 @@ pub enum PeerRequestKind {
     AwaitApplied = 68,
     /// Ends scripts, and tells which they were.
     LastingKill = 69,
+    /// A [`Self::KeyCounts`] that also counts the hashes with expiring fields.
+    KeyAndHashCounts = 74,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 52] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -191,6 +193,7 @@ impl PeerRequestKind {
         Self::FinalOutcome,
         Self::SubscriberCounts,
         Self::KeyCounts,
+        Self::KeyAndHashCounts,
         Self::ProbeHistory,
         Self::InspectHttp,
         Self::InspectRedisClients,

@@ -16,9 +16,13 @@ use super::StatusHandle;
 use crate::node_groups::CoveredShard;
 
 /// Asks a replica for the counts of its databases, in their order.
-pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<KeyCounts>> =
-    PeerCall::new(PeerRequestKind::KeyCounts).needs(Feature::KeyCounts).timeout(Duration::from_millis(300));
+pub(crate) const KEY_AND_HASH_COUNTS: PeerCall<(), Repeated<KeyCounts>> =
+    PeerCall::new(PeerRequestKind::KeyAndHashCounts).needs(Feature::ExpiringHashCounts).timeout(PEER_TIMEOUT);
+/// Asks only for the numbers of all keys and of expiring keys.
+pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<(u64, u64)>> =
+    PeerCall::new(PeerRequestKind::KeyCounts).needs(Feature::KeyCounts).timeout(PEER_TIMEOUT);
 
+const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a replica tries to catch up before it counts.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(200);
 /// How long a count waits for the children of a split or merge to open.
@@ -29,9 +33,11 @@ const RECOUNT_INTERVAL: Duration = Duration::from_millis(10);
 pub struct KeyCounts {
     pub keys: u64,
     pub expiring_keys: u64,
+    /// How many hashes have a field with a deadline.
+    pub expiring_hashes: u64,
 }
 
-layout!(struct KeyCounts { keys, expiring_keys });
+layout!(struct KeyCounts { keys, expiring_keys, expiring_hashes });
 
 /// Some shards, and for each prefix the number and bytes of their keys with it.
 type LedPrefixTotals = (Vec<ShardId>, Vec<(u64, u64)>);
@@ -57,6 +63,7 @@ impl<'a> StatusHandle<'a> {
                 for (sum, count) in sums.iter_mut().zip(counts) {
                     sum.keys = sum.keys.saturating_add(count.keys);
                     sum.expiring_keys = sum.expiring_keys.saturating_add(count.expiring_keys);
+                    sum.expiring_hashes = sum.expiring_hashes.saturating_add(count.expiring_hashes);
                 }
             }
             sums
@@ -83,7 +90,12 @@ impl<'a> StatusHandle<'a> {
             if covered.is_whole { count } else { parts.sum() }
         };
         let counts = self.key_counts_of(&record).await?.into_iter();
-        Some(counts.map(|it| KeyCounts { keys: share(it.keys), expiring_keys: share(it.expiring_keys) }).collect())
+        let shares = counts.map(|it| KeyCounts {
+            keys: share(it.keys),
+            expiring_keys: share(it.expiring_keys),
+            expiring_hashes: share(it.expiring_hashes),
+        });
+        Some(shares.collect())
     }
 
     /// Returns the data shards that this node leads, and the number and bytes of their keys with each prefix.
@@ -115,8 +127,15 @@ impl<'a> StatusHandle<'a> {
             return Some(count_keys(&replica).await);
         }
         for peer in nodes.into_iter().filter_map(|node| self.inner.ctx.transport().peer(node)) {
-            if let Ok(counts) = peer.call(KEY_COUNTS, group, &()).await {
-                return Some(counts.0);
+            if self.node.cluster_has(Feature::ExpiringHashCounts) {
+                if let Ok(counts) = peer.call(KEY_AND_HASH_COUNTS, group, &()).await {
+                    return Some(counts.0);
+                }
+            } else if let Ok(counts) = peer.call(KEY_COUNTS, group, &()).await {
+                let pairs = counts.0.into_iter();
+                return Some(
+                    pairs.map(|(keys, expiring_keys)| KeyCounts { keys, expiring_keys, expiring_hashes: 0 }).collect(),
+                );
             }
         }
         None
@@ -132,6 +151,10 @@ async fn catch_up_briefly(replica: &Shard) {
 pub(crate) async fn count_keys(replica: &Shard) -> Vec<KeyCounts> {
     catch_up_briefly(replica).await;
     let applied = replica.read_applied_state();
-    let counts = Database::all().map(|db| applied.state.keyspace().count_keys(db));
-    counts.map(|(keys, expiring_keys)| KeyCounts { keys: keys as u64, expiring_keys: expiring_keys as u64 }).collect()
+    let keyspace = applied.state.keyspace();
+    let counts = Database::all().zip(keyspace.count_expiring_hashes()).map(|(db, expiring_hashes)| {
+        let (keys, expiring_keys) = keyspace.count_keys(db);
+        KeyCounts { keys: keys as u64, expiring_keys: expiring_keys as u64, expiring_hashes }
+    });
+    counts.collect()
 }

@@ -29,7 +29,7 @@ use crate::events::watch::remote::{HistoryRequest, SHARD_EVENTS};
 use crate::keys::blocking::waiters::{AgedWaiter, WAITERS, WaiterRow};
 use crate::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use crate::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS};
-use crate::status::key_counts::{KEY_COUNTS, KeyCounts};
+use crate::status::key_counts::{KEY_AND_HASH_COUNTS, KEY_COUNTS, KeyCounts};
 use crate::status::probe::PROBE_HISTORY;
 use crate::status::probe::history::{ClockReading, ProbeOperation, ProbeReport};
 
@@ -99,8 +99,9 @@ fn calls_for_clients_have_stable_bytes() {
     let update = CensusUpdate { number: 0, rows: Repeated(vec![row]) };
     let bytes = "41 | 0000000000000000 0064 0001 00000001 6b 01 0001 0000000000000005 01 0000000000000007 | 01";
     assert_bytes(WAITERS, &update, &true, bytes);
-    let counts = Repeated(vec![KeyCounts { keys: 2, expiring_keys: 1 }]);
-    assert_bytes(KEY_COUNTS, &(), &counts, "38 | | 0000000000000002 0000000000000001");
+    assert_bytes(KEY_COUNTS, &(), &Repeated(vec![(2, 1)]), "38 | | 0000000000000002 0000000000000001");
+    let counts = Repeated(vec![KeyCounts { keys: 3, expiring_keys: 2, expiring_hashes: 1 }]);
+    assert_bytes(KEY_AND_HASH_COUNTS, &(), &counts, "4a | | 0000000000000003 0000000000000002 0000000000000001");
 
     let names = PubSubQuery::Names { interest: SubscriptionKind::ShardChannel, pattern: "*".into() };
     assert_bytes(PUBSUB_QUERY, &names, &raw("b"), "27 | 01 00 02 00000001 2a | 62");

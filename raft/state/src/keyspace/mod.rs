@@ -24,6 +24,7 @@ use std::sync::Arc;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, Slot, TtlMs, Value};
 
 use self::charge::{Charge, DEADLINE_OVERHEAD_BYTES};
+use self::field_deadlines::FieldDeadlineIndex;
 use self::lookups::{KeyLookups, LookupKind};
 use self::order::{DeadlineOrder, KeyOrder, TreeOrder};
 pub use self::read_view::KeyspaceReadView;
@@ -48,6 +49,7 @@ pub(crate) mod difference;
 pub mod event;
 mod eviction;
 mod expiry;
+mod field_deadlines;
 pub mod following;
 mod in_place;
 pub(crate) mod inheritance;
@@ -140,7 +142,7 @@ pub struct Keyspace {
     /// The stored keys that have a deadline, earliest first.
     deadlines: KeyTree<DeadlineOrder>,
     /// Hashes with expiring fields, by earliest field deadline.
-    field_deadlines: KeyTree<DeadlineOrder>,
+    field_deadlines: FieldDeadlineIndex,
     totals: StoredTotals,
     now: LogTime,
     applied: Revision,
@@ -447,7 +449,7 @@ impl Keyspace {
         if end != end_before {
             let due = |end| StoredKeyValue::field_deadline_entry(key.sort_key(), end);
             if let Some(before) = end_before.map(due) {
-                self.field_deadlines.remove(&DeadlineOrder::sort_key(&before));
+                self.field_deadlines.remove(&before);
             }
             if let Some(next) = end.map(due) {
                 self.field_deadlines.insert(next);
@@ -473,7 +475,7 @@ impl Keyspace {
             return Some(3);
         }
         let due = StoredKeyValue::field_deadline_entry(stored.sort_key(), stored.first_field_deadline()?);
-        self.field_deadlines.get(&DeadlineOrder::sort_key(&due)).is_none().then_some(8)
+        (!self.field_deadlines.contains(&due)).then_some(8)
     }
 
     /// Corrects the totals of the shard and of a key's namespace.
@@ -489,8 +491,7 @@ impl Keyspace {
             self.deadlines.remove_present(&DeadlineOrder::sort_key(gone));
         }
         if let Some(end) = gone.first_field_deadline() {
-            let due = StoredKeyValue::field_deadline_entry(gone.sort_key(), end);
-            self.field_deadlines.remove_present(&DeadlineOrder::sort_key(&due));
+            self.field_deadlines.remove(&StoredKeyValue::field_deadline_entry(gone.sort_key(), end));
         }
     }
 

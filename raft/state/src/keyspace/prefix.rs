@@ -6,22 +6,18 @@ use std::sync::Arc;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion};
 use steadfast_codec::{SlotSet, limits};
 
-use super::order::DeadlineOrder;
+use super::field_deadlines::FieldDeadlineIndex;
 use super::removals::RemovedKeyTable;
 use super::usage::KeyTotals;
 use super::{Keyspace, KeyspaceReadView, KeyspaceWriteView};
 use crate::failure::Failure;
 use crate::keyspace::stored::{STAGING_PREFIX, StoredKeyValue};
-use crate::keyspace::tree::KeyTree;
+use crate::keyspace::tree::{KeyTree, KeyTreeIter};
 use crate::values::collection::KeyContent;
 
 /// Returns up to `count_max` entries of an index of deadlines that have passed.
-fn due_entries(
-    index: &KeyTree<DeadlineOrder>,
-    now: LogTime,
-    count_max: usize,
-) -> impl Iterator<Item = &StoredKeyValue> {
-    index.iter().take(count_max).take_while(move |due| due.deadline() <= Some(now))
+fn due_entries(index: KeyTreeIter<'_>, now: LogTime, count_max: usize) -> impl Iterator<Item = &StoredKeyValue> {
+    index.take(count_max).take_while(move |due| due.deadline() <= Some(now))
 }
 
 impl Keyspace {
@@ -58,6 +54,11 @@ impl Keyspace {
         (keys - staged, expiring_keys.saturating_sub(expiring_staged))
     }
 
+    /// Returns for each database how many of its hashes have a field with a deadline.
+    pub fn count_expiring_hashes(&self) -> Vec<u64> {
+        Database::all().map(|db| u64::from(self.field_deadlines.count(db))).collect()
+    }
+
     /// Counts the existing keys with a prefix in the same way, and looks for expired ones among `visits_max` that are due.
     fn count_existing(&self, db: Database, prefix: &[u8], visits_max: usize) -> (usize, usize) {
         let KeyTotals { keys, expiring_keys, miss_leases, .. } = self.prefix_totals(db, prefix);
@@ -68,12 +69,12 @@ impl Keyspace {
         // The indexes have only placeholders for leases and large collections.
         let is_lease =
             |due: &StoredKeyValue| self.stored.get(due.sort_key()).is_some_and(StoredKeyValue::is_miss_lease);
-        let due_keys = due_entries(&self.deadlines, self.now, visits_max).filter(is_meant);
+        let due_keys = due_entries(self.deadlines.iter(), self.now, visits_max).filter(is_meant);
         let missing = miss_leases + due_keys.filter(|due| miss_leases == 0 || !is_lease(due)).count();
         let (mut keys, mut expiring_keys) = (keys - missing, expiring_keys.saturating_sub(missing));
 
         // A hash also ends with its last field.
-        let due_hashes = due_entries(&self.field_deadlines, self.now, visits_max).filter(is_meant);
+        let due_hashes = due_entries(self.field_deadlines.iter(), self.now, visits_max).filter(is_meant);
         for hash in due_hashes.filter_map(|due| self.stored.get(due.sort_key())) {
             if !hash.exists_at(self.now) && hash.deadline().is_none_or(|end| self.now < end) {
                 keys -= 1;
@@ -97,9 +98,9 @@ impl Keyspace {
             self.deadlines.retain(&stays);
         }
         if self.totals.collections == 0 {
-            self.field_deadlines = KeyTree::default();
+            self.field_deadlines = FieldDeadlineIndex::default();
         } else if 0 < removed.collections {
-            self.field_deadlines.retain(&stays);
+            self.field_deadlines.retain_in(db, &stays);
         }
         self.set_namespaces(Arc::clone(&self.namespaces.settings));
         removed.keys

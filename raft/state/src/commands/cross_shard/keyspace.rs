@@ -439,6 +439,17 @@ impl CrossShardKeyspace {
         }
     }
 
+    /// Returns for each database how many of the shard's hashes have expiring fields.
+    pub(crate) fn count_expiring_hashes(&mut self, shard: ShardId) -> Result<Vec<u64>, Failure> {
+        self.participant(shard)?.slots = SlotSet::ALL;
+        let reply = self.ask(shard, &WorkspaceRequest::ExpiringHashes)?;
+        if let WorkspaceReply::ExpiringHashes(counts) = reply {
+            Ok(counts)
+        } else {
+            Err(self.interrupt(Interruption::WorkspaceLost))
+        }
+    }
+
     /// Returns the accounted bytes of these databases in the workspaces on this node.
     pub(crate) fn local_bytes_of(&mut self, dbs: [Database; 2]) -> Result<u64, Failure> {
         let mut bytes = 0;

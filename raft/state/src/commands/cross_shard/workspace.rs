@@ -108,6 +108,8 @@ pub(super) enum WorkspaceRequest {
         open: Vec<u32>,
         request: Bytes,
     },
+    /// Asks how many hashes of each database have expiring fields. Since 0.6.
+    ExpiringHashes,
 }
 
 /// The answer of a shard's private copy to a [`WorkspaceRequest`].
@@ -126,6 +128,7 @@ pub(super) enum WorkspaceReply {
     /// The idempotency key that was looked for cannot be used.
     Refused(IdempotencyError),
     Ownerships(Vec<KeyOwnership>),
+    ExpiringHashes(Vec<u64>),
 }
 
 /// What came of running one [`PartWrite`] on a shard's private copy.
@@ -275,6 +278,7 @@ impl Workspace {
             }
             WorkspaceRequest::List(range) => WorkspaceReply::Listed(range.list(&self.keyspace)),
             WorkspaceRequest::Totals => WorkspaceReply::Totals(ShardTotals::of(&self.keyspace)),
+            WorkspaceRequest::ExpiringHashes => WorkspaceReply::ExpiringHashes(self.keyspace.count_expiring_hashes()),
             WorkspaceRequest::Revisions(keys) => {
                 WorkspaceReply::Revisions(keys.iter().map(|key| revision_of(&self.keyspace, key)).collect())
             }
@@ -530,6 +534,7 @@ layout!(enum WorkspaceRequest, "request to a workspace" {
     8 => Ownerships(keys: LIST32),
     9 => SetReplay(is_replay),
     10 => WithOpenSavepoints { open: LIST32, request },
+    11 => ExpiringHashes,
 });
 layout!(enum WorkspaceReply, "reply of a workspace" {
     1 => Ran(outcomes: LIST32),
@@ -542,6 +547,7 @@ layout!(enum WorkspaceReply, "reply of a workspace" {
     8 => Record(record),
     9 => Refused(error),
     10 => Ownerships(ownerships: LIST32),
+    11 => ExpiringHashes(counts: LIST32),
 });
 layout!(struct KeyOwnership { revision, owner });
 layout!(enum PartWriteResult, "outcome" { 1 => Ran { result: AnyWriteResult, effect }, 2 => Failed(why), 3 => OverLimit(violation) });

@@ -184,6 +184,14 @@ impl AllKeys<'_> {
         }
     }
 
+    /// Returns for each shard and database how many hashes have expiring fields.
+    fn count_expiring_hashes(&mut self, shards: &[ShardId]) -> Result<Vec<Vec<u64>>, Failure> {
+        match self {
+            Self::OneShard(keyspace) => Ok(vec![keyspace.count_expiring_hashes()]),
+            Self::Shards(all) => shards.iter().map(|shard| all.count_expiring_hashes(*shard)).collect(),
+        }
+    }
+
     fn list(&mut self, shard: ShardId, range: KeyRange) -> Result<KeyPage, Failure> {
         match self {
             Self::OneShard(keyspace) => Ok(range.list(keyspace)),
@@ -363,11 +371,17 @@ impl KeyspaceRequest<'_> {
         let is_asked = |name: &str| (of_node.is_none() || name == "Keyspace") && is_info_section_asked(self.args, name);
         if has_all_keys && (is_asked("Memory") || is_asked("Keyspace")) {
             let (totals, mut dbs) = (self.keys.totals(self.cursors.shards())?, String::new());
+            let has_hashes = ReleaseVersion::V0_6 <= release && is_asked("Keyspace");
+            let hashes = has_hashes.then(|| self.keys.count_expiring_hashes(self.cursors.shards())).transpose()?;
             for db in Database::all() {
                 let counts = totals.iter().map(|shard| shard.dbs[usize::from(db.number())]);
                 let (keys, expiring_keys) = counts.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
                 if 0 < keys {
-                    write!(dbs, "db{db}:keys={keys},expires={expiring_keys},avg_ttl=0\r\n").expect("a text takes all");
+                    let hashes =
+                        hashes.as_ref().map(|it| it.iter().map(|of| of[usize::from(db.number())]).sum::<u64>());
+                    let last = hashes.map(|count| format!(",subexpiry={count}")).unwrap_or_default();
+                    write!(dbs, "db{db}:keys={keys},expires={expiring_keys},avg_ttl=0{last}\r\n")
+                        .expect("a text takes all");
                 }
             }
             let bytes: u64 = totals.iter().map(|shard| shard.bytes).sum();

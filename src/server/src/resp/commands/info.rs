@@ -120,8 +120,9 @@ pub(super) async fn handle_info(
     if let Some(counts) = counts {
         lines.begin_section("Keyspace");
         let counts = Database::all().zip(counts);
-        for (db, KeyCounts { keys, expiring_keys }) in counts.filter(|(_, it)| 0 < it.keys) {
-            lines.add(&format!("db{db}"), format_args!("keys={keys},expires={expiring_keys},avg_ttl=0"));
+        for (db, KeyCounts { keys, expiring_keys, expiring_hashes }) in counts.filter(|(_, it)| 0 < it.keys) {
+            let fields = format!("keys={keys},expires={expiring_keys},avg_ttl=0,subexpiry={expiring_hashes}");
+            lines.add(&format!("db{db}"), fields);
         }
     }
     Ok(report_reply(&lines.0))
