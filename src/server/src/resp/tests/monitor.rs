@@ -1,5 +1,6 @@
 //! What `MONITOR` and `INFO` show of the commands that a port receives.
 
+use super::nodes::with_nodes;
 use super::*;
 
 async fn start_monitor(port: &Arc<RedisPortState>) -> RespTestClient {
@@ -99,6 +100,22 @@ fn resetstat_resets_the_counts_of_expiry_and_connections() {
             for line in [" total_connections_received:0 ", " expired_keys:1 ", " expired_subkeys:1 "] {
                 assert!(info.contains(line), "{line} in {info}");
             }
+        }
+    });
+}
+
+#[test]
+fn commandstats_count_each_command_of_a_script_once_at_its_clients_port() {
+    with_nodes(3, 3, async |nodes| {
+        let script = "redis.call('set', 'a', 1) redis.call('SET', 'b', 1) redis.call('get', 'c') redis.call('time')";
+        for at in 0..3 {
+            let commands = format!("SET a 0\r\nEVAL \"{script}\" 0\r\nEVAL \"{script} error('undone')\" 0");
+            assert!(nodes.ask(at, &commands).await.starts_with("+OK $-1 -"));
+            let info = nodes.ask(at, "INFO commandstats latencystats").await;
+            for (name, calls) in [("eval", 2), ("set", 3), ("get", 1), ("time", 1)] {
+                assert!(info.contains(&format!("cmdstat_{name}:calls={calls},")), "{name} in {info}");
+            }
+            assert!(!info.contains("latency_percentiles_usec_get:"), "{info}");
         }
     });
 }
