@@ -1,10 +1,10 @@
-//! Tells a caller which commands its scripts have run, for `MONITOR` and the audit log.
+//! Tells a caller which commands its scripts have run, for `MONITOR`, `INFO` and the audit log.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use steadfast_codec::Feature;
-use steadfast_state::entry::call::{RedisReply, ReportedCalls, ScriptCall};
+use steadfast_state::entry::call::{RedisReply, ReportedCalls, ScriptCall, ScriptCallReport};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
 
@@ -16,6 +16,9 @@ pub trait ScriptCallListener: Debug + Send + Sync {
 
     /// Takes a command of a script that has been applied, at this time of the wall clock.
     fn report(&self, call: &ScriptCall, at_ms: u64);
+
+    /// Takes the counts of such a script's commands.
+    fn count(&self, report: &ScriptCallReport);
 }
 
 impl Node {
@@ -36,9 +39,10 @@ impl KeysHandle<'_> {
     pub(super) fn report_script_calls(self, result: &mut WriteResult) {
         let (Some(listener), WriteResult::Executed { results, .. }) = (&self.node.script_calls, result) else { return };
         for result in results {
-            if let KeyCommandResult::Output(RedisReply::WithCalls(reply, calls)) = result {
-                calls.iter().for_each(|call| listener.report(call, self.node.wall_ms()));
-                calls.iter().filter_map(ScriptCall::to_poll).for_each(|poll| self.note_poll(&poll));
+            if let KeyCommandResult::Output(RedisReply::WithCalls(reply, report)) = result {
+                listener.count(report);
+                report.calls.iter().for_each(|call| listener.report(call, self.node.wall_ms()));
+                report.calls.iter().filter_map(ScriptCall::to_poll).for_each(|poll| self.note_poll(&poll));
                 *result = KeyCommandResult::Output(std::mem::replace(reply, RedisReply::Nil));
             }
         }

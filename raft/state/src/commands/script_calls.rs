@@ -1,12 +1,13 @@
-//! Collects the commands that a script runs, for `MONITOR`, the audit log and the idle times of consumers. Only the
-//! leader that runs it sees them.
+//! Collects the commands that a script runs, for `MONITOR`, `INFO`, the audit log and the idle times of consumers. Only
+//! the leader that runs it sees them.
 
 use bytes::Bytes;
 use steadfast_codec::types::Database;
 
 use super::CommandSpec;
 use super::key::keyspace::KeyspaceCommand;
-use crate::entry::call::{RedisCall, RedisReply, ReportedCalls, ScriptCall};
+use super::script_host::NON_DATA_COMMANDS;
+use crate::entry::call::{RedisCall, RedisReply, ReportedCalls, ScriptCall, ScriptCallReport};
 
 /// Most bytes that the scripts of a batch report. Beyond them, each script reports only its first audited command.
 const BYTES_MAX: usize = 1 << 20;
@@ -16,7 +17,8 @@ const WORD_BYTES_MAX: usize = (1 << 10) + 1;
 #[derive(Debug, Default)]
 pub(super) struct ScriptCallLog {
     pub(super) wanted: ReportedCalls,
-    calls: Vec<ScriptCall>,
+    /// What the running script has run.
+    report: ScriptCallReport,
     bytes: usize,
 }
 
@@ -32,6 +34,22 @@ impl ScriptCall {
         let ((operation, _), db) = (CommandSpec::by_name(name)?, Database::new(self.db)?);
         Some(RedisCall::in_db(operation, db, args.to_vec()))
     }
+}
+
+impl ScriptCallReport {
+    /// Returns the counts of the commands that this release knows, by their names in upper case.
+    pub fn known_counts(&self) -> impl Iterator<Item = (&'static str, u32)> {
+        self.counts.iter().filter_map(|(name, count)| Some((command_name(name)?, *count)))
+    }
+}
+
+/// Returns the name of a command that scripts can use, in upper case.
+fn command_name(name: &[u8]) -> Option<&'static str> {
+    let operation = CommandSpec::by_name(name).map(|(_, it)| it.name);
+    operation.or_else(|| KeyspaceCommand::by_name(name).map(KeyspaceCommand::name)).or_else(|| {
+        let known = NON_DATA_COMMANDS.iter().copied().find(|it| it.eq_ignore_ascii_case(name))?;
+        std::str::from_utf8(known).ok()
+    })
 }
 
 fn is_poll(name: &[u8]) -> bool {
@@ -52,7 +70,8 @@ impl ScriptCallLog {
             ReportedCalls::All if has_room => true,
             ReportedCalls::Audited if has_room && is_poll(name) => true,
             ReportedCalls::All | ReportedCalls::Audited => {
-                audit_action(name).is_some() && (has_room || self.calls.iter().all(|it| it.audit_action().is_none()))
+                audit_action(name).is_some()
+                    && (has_room || self.report.calls.iter().all(|it| it.audit_action().is_none()))
             }
         };
         is_wanted.then(|| {
@@ -62,14 +81,29 @@ impl ScriptCallLog {
         })
     }
 
-    pub(super) fn note(&mut self, call: ScriptCall) {
-        self.bytes += call.words.iter().map(|word| size_of::<Bytes>() + word.len()).sum::<usize>();
-        self.calls.push(call);
+    /// Counts a command that has succeeded, and notes it if it was [selected](Self::select).
+    pub(super) fn note(&mut self, name: &[u8], selected: Option<ScriptCall>, reply: &RedisReply) {
+        if self.wanted == ReportedCalls::None || reply.failure().is_some() {
+            return;
+        }
+        if let Some((_, count)) = self.report.counts.iter_mut().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
+            *count = count.saturating_add(1);
+        } else if let Some(name) = command_name(name) {
+            self.report.counts.push((Bytes::from_static(name.as_bytes()), 1));
+        }
+        if let Some(call) = selected {
+            self.bytes += call.words.iter().map(|word| size_of::<Bytes>() + word.len()).sum::<usize>();
+            self.report.calls.push(call);
+        }
     }
 
     /// Attaches the commands noted since the last script to a reply. Those of a failed script were undone.
     pub(super) fn attach_to(&mut self, reply: RedisReply) -> RedisReply {
-        let calls = std::mem::take(&mut self.calls);
-        if calls.is_empty() || reply.failure().is_some() { reply } else { RedisReply::WithCalls(reply.into(), calls) }
+        let report = std::mem::take(&mut self.report);
+        if report.counts.is_empty() || reply.failure().is_some() {
+            reply
+        } else {
+            RedisReply::WithCalls(reply.into(), report.into())
+        }
     }
 }

@@ -107,8 +107,24 @@ pub enum RedisReply {
     /// A script's reply, with the keys that the script used. Only the node that asked for them sees it.
     WithReads(Box<Self>, Box<ScriptKeyUse>),
     /// A script's reply, with commands that the script has run. Only the node that asked for them sees it.
-    WithCalls(Box<Self>, Vec<ScriptCall>),
+    WithCalls(Box<Self>, Box<ScriptCallReport>),
 }
+
+/// What a script has run successfully.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScriptCallReport {
+    /// The calls that were [asked for](ReportedCalls).
+    pub calls: Vec<ScriptCall>,
+    /// The name of each command, and how often it has run.
+    pub counts: Vec<(Bytes, u32)>,
+}
+
+layout!(
+    struct ScriptCallReport {
+        calls: LIST32,
+        counts: LIST32,
+    }
+);
 
 /// A command that a script has run, as the script sent it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +136,8 @@ pub struct ScriptCall {
 
 layout!(struct ScriptCall { db, words: LIST32 });
 
-/// Which of their commands a batch's scripts [report](RedisReply::WithCalls). Since 0.6.
+/// Which of their commands a batch's scripts [report](RedisReply::WithCalls) in full. Unless it is `None`, they also
+/// count all of them. Since 0.6.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReportedCalls {
     #[default]
@@ -289,9 +306,7 @@ impl RedisReply {
             Self::Failed(failure) => 5 + failure.text_len(),
             Self::Error(text) | Self::Number(text) | Self::BigNumber(text) => 5 + text.len(),
             Self::Status(text) => 5 + text.len(),
-            Self::WithCalls(reply, calls) => {
-                5 + reply.approx_bytes() + calls.iter().map(Encode::encoded_len).sum::<usize>()
-            }
+            Self::WithCalls(reply, report) => 1 + reply.approx_bytes() + report.encoded_len(),
             Self::WithReads(reply, keys) => 1 + reply.approx_bytes() + keys.encoded_len(),
             Self::WithMessages(reply, messages) => {
                 5 + reply.approx_bytes() + messages.iter().map(ScriptPublishedMessage::encoded_size).sum::<usize>()
@@ -365,9 +380,8 @@ impl Encode for RedisReply {
             Self::Failed(failure) => put_text(out, FAILED, &failure.to_string()),
             Self::Error(text) => put_text(out, ERROR, text),
             Self::Status(text) => put_text(out, STATUS, text),
-            Self::WithCalls(reply, calls) => {
-                (WITH_CALLS, reply).put(out);
-                out.put_list32(calls.iter());
+            Self::WithCalls(reply, report) => {
+                (WITH_CALLS, reply, report).put(out);
             }
             Self::WithReads(reply, keys) => {
                 (WITH_READS, reply, keys).put(out);
@@ -386,7 +400,7 @@ impl Decode for RedisReply {
             return Self::decode_with_any_reads(input);
         }
         input.skip(1)?;
-        Ok(Self::WithCalls(Box::new(Self::decode_with_any_reads(input)?), LIST32.get(input)?))
+        Ok(Self::WithCalls(Box::new(Self::decode_with_any_reads(input)?), input.read()?))
     }
 }
 

@@ -44,6 +44,8 @@ struct CommandLatencyStats {
     failed: u64,
     /// Calls that were refused before they ran, which `calls` leaves out.
     rejected: u64,
+    /// Calls that scripts made, which `calls` leaves out too. Their time is part of their script's.
+    in_scripts: u64,
     latency: LatencyHistogram,
 }
 
@@ -108,14 +110,25 @@ impl CommandCounters {
 
     /// Counts a command that a connection has answered, or an operation that it has queued for a transaction.
     pub(super) fn count_connection_command(&mut self, name: &'static str, took: Duration, reply: &RedisReply) {
-        let counted = match CommandSpec::by_name(name.as_bytes()) {
-            Some((number, _)) => &mut self.commands[usize::from(number)],
-            None => self.connection_commands.entry(name).or_default(),
-        };
+        let counted = self.stats_of(name);
         counted.record(took);
         if let Some(failure) = reply.failure() {
             counted.failed += 1;
             self.count_failure(failure);
+        }
+    }
+
+    /// Counts the commands that a script has run.
+    pub(super) fn count_script_calls(&mut self, counts: impl Iterator<Item = (&'static str, u32)>) {
+        for (name, count) in counts {
+            self.stats_of(name).in_scripts += u64::from(count);
+        }
+    }
+
+    fn stats_of(&mut self, name: &'static str) -> &mut CommandLatencyStats {
+        match CommandSpec::by_name(name.as_bytes()) {
+            Some((number, _)) => &mut self.commands[usize::from(number)],
+            None => self.connection_commands.entry(name).or_default(),
         }
     }
 
@@ -162,11 +175,17 @@ impl CommandCounters {
         self.commands[usize::from(call.operation)].failed += 1;
     }
 
-    /// Returns the commands that were called, with their client-facing names.
-    fn called_commands(&self) -> impl Iterator<Item = (String, &CommandLatencyStats)> {
+    /// Returns the commands that clients or their scripts have called, with their client-facing names.
+    fn used_commands(&self) -> impl Iterator<Item = (String, &CommandLatencyStats)> {
         let operations = OPERATIONS.iter().map(|it| &it.name).zip(&self.commands[1..]);
-        let counted = operations.chain(&self.connection_commands).filter(|(_, it)| 0 < it.calls + it.rejected);
+        let counted =
+            operations.chain(&self.connection_commands).filter(|(_, it)| 0 < it.calls + it.rejected + it.in_scripts);
         counted.map(|(name, counted)| (name.to_ascii_lowercase(), counted))
+    }
+
+    /// Returns those that clients have sent.
+    fn called_commands(&self) -> impl Iterator<Item = (String, &CommandLatencyStats)> {
+        self.used_commands().filter(|(_, it)| 0 < it.calls + it.rejected)
     }
 
     pub(crate) fn calls_by_name(&self) -> impl Iterator<Item = (String, u64)> {
@@ -192,7 +211,7 @@ impl CommandCounters {
     }
 
     fn total_calls(&self) -> u64 {
-        self.commands.iter().chain(self.connection_commands.values()).map(|it| it.calls).sum()
+        self.commands.iter().chain(self.connection_commands.values()).map(|it| it.calls + it.in_scripts).sum()
     }
 
     pub(super) fn write_stats(&self, HitCounts { hits, misses }: HitCounts, out: &mut String) {
@@ -212,10 +231,10 @@ impl CommandCounters {
     }
 
     pub(super) fn write_commandstats(&self, out: &mut String) {
-        for (name, CommandLatencyStats { calls, failed, rejected, latency }) in self.called_commands() {
-            let us = latency.total_time.as_micros();
+        for (name, CommandLatencyStats { calls, failed, rejected, in_scripts, latency }) in self.used_commands() {
+            let (calls, us) = (calls + in_scripts, latency.total_time.as_micros());
             #[expect(clippy::cast_precision_loss, reason = "it is shown with two digits")]
-            let each = us as f64 / (*calls).max(1) as f64;
+            let each = us as f64 / calls.max(1) as f64;
             write!(
                 out,
                 "cmdstat_{name}:calls={calls},usec={us},usec_per_call={each:.2},rejected_calls={rejected},\
@@ -239,6 +258,7 @@ impl CommandLatencyStats {
         self.calls += other.calls;
         self.failed += other.failed;
         self.rejected += other.rejected;
+        self.in_scripts += other.in_scripts;
         self.latency.add(&other.latency);
     }
 

@@ -85,7 +85,7 @@ pub(crate) struct RedisPortState {
     /// How a new connection reads: linearizably, or by lease.
     pub(crate) consistency: ReadConsistency,
     pub(crate) began: Instant,
-    pub(crate) counters: PerThreadCounters,
+    pub(crate) counters: Arc<PerThreadCounters>,
     /// What `INFO` subtracts from the counts that go on after `CONFIG RESETSTAT`.
     pub(super) counts_at_reset: Mutex<[u64; 7]>,
     slow_commands: Mutex<SlowCommands>,
@@ -142,7 +142,7 @@ impl RedisPortState {
             order: if is_for_cluster_clients { PipelineOrder::Shard } else { PipelineOrder::Connection },
             began: Instant::now(),
             consistency: ReadConsistency::Linearizable,
-            counters: PerThreadCounters::new(node.threads().count()),
+            counters: Arc::new(PerThreadCounters::new(node.threads().count())),
             counts_at_reset: Mutex::default(),
             slow_from_us: slow_commands.settings_mut().recorded_from_us().into(),
             slow_commands: slow_commands.into(),
@@ -260,9 +260,13 @@ impl RedisPortState {
         }
     }
 
-    /// Returns a login whose scripts' commands reach this port's monitors and the audit log.
+    /// Returns a login whose scripts' commands reach this port's monitors and counters, and the audit log.
     pub(super) fn reporting_script_calls(&self, login: ClientLogin) -> ClientLogin {
-        ScriptCallReporter::attach(login, &self.authenticator, Some(Arc::clone(&self.monitors)))
+        ScriptCallReporter::attach(
+            login,
+            &self.authenticator,
+            Some((Arc::clone(&self.monitors), Arc::clone(&self.counters))),
+        )
     }
 
     /// Whether a call needs several shards, or is a script that has needed them.

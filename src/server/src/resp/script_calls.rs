@@ -1,10 +1,12 @@
-//! Shows the commands that a client's scripts have run to monitors, and writes their flushes to the audit log.
+//! Shows the commands that a client's scripts have run to monitors, counts them, and writes their flushes to the audit
+//! log.
 
 use std::sync::Arc;
 
 use steadfast_service::keys::script_calls::ScriptCallListener;
-use steadfast_state::entry::call::{ReportedCalls, ScriptCall};
+use steadfast_state::entry::call::{ReportedCalls, ScriptCall, ScriptCallReport};
 
+use super::counters::PerThreadCounters;
 use super::monitor::{MonitorRegistry, format_line};
 use crate::access::audit::AuditActor;
 use crate::access::{Authenticator, ClientLogin};
@@ -13,17 +15,17 @@ use crate::access::{Authenticator, ClientLogin};
 pub(crate) struct ScriptCallReporter {
     authenticator: Arc<Authenticator>,
     actor: AuditActor,
-    /// `None`: the client's port has no `MONITOR`.
-    monitors: Option<Arc<MonitorRegistry>>,
+    /// `None`: the client's port has neither `MONITOR` nor `INFO`.
+    port: Option<(Arc<MonitorRegistry>, Arc<PerThreadCounters>)>,
 }
 
 impl ScriptCallReporter {
     pub(super) fn attach(
         ClientLogin { node, actor }: ClientLogin,
         authenticator: &Arc<Authenticator>,
-        monitors: Option<Arc<MonitorRegistry>>,
+        port: Option<(Arc<MonitorRegistry>, Arc<PerThreadCounters>)>,
     ) -> ClientLogin {
-        let reporter = Self { authenticator: Arc::clone(authenticator), actor: actor.clone(), monitors };
+        let reporter = Self { authenticator: Arc::clone(authenticator), actor: actor.clone(), port };
         ClientLogin { node: node.reporting_script_calls(Arc::new(reporter)), actor }
     }
 
@@ -33,7 +35,7 @@ impl ScriptCallReporter {
     }
 
     fn active_monitors(&self) -> Option<&MonitorRegistry> {
-        self.monitors.as_deref().filter(|it| it.is_active())
+        self.port.as_ref().map(|(monitors, _)| &**monitors).filter(|it| it.is_active())
     }
 }
 
@@ -50,6 +52,12 @@ impl ScriptCallListener for ScriptCallReporter {
             let mut change = self.authenticator.audit.begin_change(&self.actor, action.to_owned());
             change.outcome = "applied";
             change.detail = Some(format!("by a script, in database {}", call.db));
+        }
+    }
+
+    fn count(&self, report: &ScriptCallReport) {
+        if let Some((_, counters)) = &self.port {
+            counters.of_this_thread().count_script_calls(report.known_counts());
         }
     }
 }

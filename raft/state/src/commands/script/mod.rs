@@ -331,7 +331,7 @@ impl ScriptScratchKeyspace {
     pub fn redis_call(&mut self, name: &[u8], args: Vec<Bytes>) -> RedisReply {
         let reported = self.calls.select(self.db, name, &args);
         let reply = self.validate_and_execute(name, args).unwrap_or_else(RedisReply::from);
-        reported.into_iter().filter(|_| reply.failure().is_none()).for_each(|call| self.calls.note(call));
+        self.calls.note(name, reported, &reply);
         reply
     }
 

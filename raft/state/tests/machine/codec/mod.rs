@@ -10,7 +10,7 @@ use steadfast_codec::types::{
     TtlMs, Value,
 };
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
-use steadfast_state::entry::call::{RedisReply, ScriptKeyChange, ScriptKeyUse};
+use steadfast_state::entry::call::{RedisReply, ScriptCall, ScriptCallReport, ScriptKeyChange, ScriptKeyUse};
 use steadfast_state::entry::codec::*;
 use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
@@ -614,4 +614,13 @@ fn reads_of_a_script_are_asked_for_and_reported_with_golden_bytes() {
     };
     assert_eq!((reply.to_bytes(), RedisReply::from_bytes(unhex(bytes))), (unhex(bytes), Ok(reply)));
     assert!(RedisReply::from_bytes(unhex(&format!("12 {bytes} 00000000"))).is_err(), "it does not nest");
+}
+
+#[test]
+fn calls_of_a_script_are_reported_with_golden_bytes() {
+    let calls = vec![ScriptCall { db: 2, words: vec!["k".into()] }];
+    let report = ScriptCallReport { calls, counts: vec![("K".into(), 3)] };
+    let reply = RedisReply::WithCalls(RedisReply::Done.into(), report.into());
+    let bytes = "13 01 00000001 02 00000001 00000001 6b 00000001 00000001 4b 00000003";
+    assert_eq!((reply.to_bytes(), RedisReply::from_bytes(unhex(bytes))), (unhex(bytes), Ok(reply)));
 }
