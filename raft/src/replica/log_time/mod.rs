@@ -51,6 +51,9 @@ const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// transit, and by the rounding to milliseconds.
 const PROMPT_DELAY_MS_MAX: u64 = 5;
 
+/// A sample that is further behind an earlier one is not taken to be late: its clock has been set back.
+const DELAY_MS_MAX: u64 = 500;
+
 /// Log time, the clock by which a shard's keys expire, may run slower or faster than real time by one part in this
 /// many.
 const SLEW_DIVISOR: u32 = 20;
@@ -86,7 +89,8 @@ impl PeerClockSamples {
     pub(crate) fn observe(&mut self, peer: NodeId, wall_ms: u64, boottime: Duration) {
         self.by_peer.retain(|_, samples| samples.iter().any(|it| it.is_fresh(boottime)));
         let samples = self.by_peer.entry(peer).or_default();
-        samples.retain(|it| Some(wall_ms) < it.wall_ms_at(boottime));
+        let prompter = wall_ms.saturating_add(1)..=wall_ms.saturating_add(DELAY_MS_MAX);
+        samples.retain(|it| it.wall_ms_at(boottime).is_some_and(|earlier_ms| prompter.contains(&earlier_ms)));
         samples.push(PeerClockSample { wall_ms, at: boottime });
     }
 
@@ -298,11 +302,11 @@ mod tests {
     }
 
     #[test]
-    fn clock_that_is_set_back_counts_once_its_earlier_samples_have_expired() {
+    fn clock_that_is_set_far_back_counts_at_once() {
         let mut samples = PeerClockSamples::default();
         samples.observe(NodeId(2), 90_000, ms(1_000));
         samples.observe(NodeId(2), 2_000, ms(2_000));
-        assert_eq!(samples.lower_median(&[node_ids(&[2])], ME, 0, ms(6_001)), Some(6_001));
+        assert_eq!(samples.lower_median(&[node_ids(&[2])], ME, 0, ms(2_001)), Some(2_001));
     }
 
     #[test]
