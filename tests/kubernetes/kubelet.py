@@ -4,9 +4,11 @@ its own, as its spec says. It knows only what the chart uses, and applies no res
 import base64
 import contextlib
 import itertools
+import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import threading
 import time
@@ -21,6 +23,7 @@ API = "/api/v1/namespaces/default"
 DOCKERFILE = Path(__file__).resolve().parents[2] / "deploy/Dockerfile"
 IMAGE_VARIABLES = dict(word.split("=") for line in re.findall(r"(?m)^ENV (.*)", DOCKERFILE.read_text()) for word in line.split())
 HOSTS_BYTES = 4096
+STOP_TIMEOUT_S = 20
 
 
 def shell(script: str) -> None:
@@ -44,6 +47,9 @@ class Pod:
         self.root, self.log = (self.plane.folder / f"pod-{number}-{self.name}{suffix}" for suffix in ("", ".log"))
         self.is_ready, self.restarts, self.deleted = False, 0, threading.Event()
         self.process: subprocess.Popen[bytes] | None = None
+        self.grace_s = self.spec["terminationGracePeriodSeconds"]
+        # A shell script that lacks only the command which it is to run in the container.
+        self.entrance = ""
 
     def data_of(self, kind: str, name: str) -> dict[str, str]:
         data = self.plane.call("GET", f"{API}/{kind}/{name}")["data"]
@@ -96,11 +102,15 @@ class Pod:
         script += [f"touch {self.root}/etc/hosts; mount --bind {self.kubelet.hosts} {self.root}/etc/hosts",
                    f"echo multi on >{self.root}/etc/host.conf"]
         words = ["env", "-i", *(f"{name}={value}" for name, value in variables.items()), shutil.which("chroot") or "chroot",
-                 f"--userspec={security['runAsUser']}:{security['runAsGroup']}", str(self.root),
-                 *(expand(word, variables) for word in self.container.get("command", ["steadfast"]) + self.container.get("args", ["start"]))]
-        with open(self.log, "a") as log:
-            command = ["ip", "netns", "exec", f"pod{self.number}", "sh", "-ec", "\n".join([*script, f"exec {shlex.join(words)}"])]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+                 f"--userspec={security['runAsUser']}:{security['runAsGroup']}", str(self.root)]
+        self.entrance = "\n".join([*script, f"exec {shlex.join(words)}"])
+        command = self.container.get("command", ["steadfast"]) + self.container.get("args", ["start"])
+        self.process = self.spawn([expand(word, variables) for word in command], self.log)
+
+    def spawn(self, words: list[str], output: Path) -> subprocess.Popen[bytes]:
+        command = ["ip", "netns", "exec", f"pod{self.number}", "sh", "-ec", f"{self.entrance} {shlex.join(words)}"]
+        with open(output, "a") as log:
+            return subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
 
     def report(self, phase: str) -> None:
         conditions = [{"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": time.strftime("%FT%TZ", time.gmtime())}]
@@ -151,9 +161,13 @@ class Pod:
         self.is_ready = False
         assert self.process
         if hook := self.container.get("lifecycle", {}).get("preStop"):
-            subprocess.run(hook["exec"]["command"], check=True)
+            running = self.spawn(hook["exec"]["command"], self.log.with_suffix(".hook"))
+            try:
+                assert running.wait(self.grace_s) == 0, f"the hook of {self.name} has failed"
+            except subprocess.TimeoutExpired:
+                os.killpg(running.pid, signal.SIGKILL)
         self.process.terminate()
-        self.process.wait(self.spec["terminationGracePeriodSeconds"])
+        self.process.wait(min(self.grace_s, STOP_TIMEOUT_S))
 
 
 def expand(text: str, variables: dict[str, str]) -> str:
@@ -172,9 +186,11 @@ class Kubelet:
         return {it.name: it for it in list(self.pods.values()) if "subdomain" in it.spec and it.process and it.process.poll() is None}
 
     def publish_names(self) -> None:
-        lines = []
+        lines, services = [], self.plane.call("GET", f"{API}/services")["items"]
         for pod in self.nodes().values():
-            names = [f"{pod.name}.{pod.spec['subdomain']}", pod.spec["subdomain"], *[pod.metadata["labels"]["app"]] * pod.is_ready]
+            names = [f"{pod.name}.{pod.spec['subdomain']}", pod.spec["subdomain"]]
+            selecting = [it["metadata"]["name"] for it in services if it["spec"].get("selector") == {"app": pod.metadata["labels"]["app"]}]
+            names += [name for name in selecting if pod.is_ready and name not in names]
             lines.append(" ".join([pod.address, *names, *(f"{name}.default.svc" for name in names)]))
         # In place and of one length, because the pods have this very file, and may be reading it.
         with open(self.hosts, "r+") as file:
@@ -189,6 +205,7 @@ class Kubelet:
                 threading.Thread(target=self.pods[uid].run, daemon=True).start()
             for uid, pod in self.pods.items():
                 if uid not in listed or "deletionTimestamp" in listed[uid]["metadata"]:
+                    pod.grace_s = listed.get(uid, {}).get("metadata", {}).get("deletionGracePeriodSeconds") or pod.grace_s
                     pod.deleted.set()
             self.publish_names()
             time.sleep(0.3)

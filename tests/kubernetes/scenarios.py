@@ -18,10 +18,12 @@ from typing import Any
 
 import rendering
 from control_plane import await_condition
-from kubelet import API, Kubelet, answers
+from kubelet import API, Kubelet, Pod, answers
 from rendering import CHART, ROOT
 
 RELEASE_0_3 = "9d04e47"
+# A failure does not wait until the cluster can spare a pod. kubectl may wait for ever, if a new pod takes the name.
+FAIL_PODS = "kubectl delete pod --grace-period=20 --wait=false "
 
 
 class Deployment:
@@ -82,14 +84,13 @@ class Deployment:
         # Or the first pod might have replaced itself before the second is gone.
         self.kubelet.held = {pod.name for pod in pods}
         self.run("kubectl delete pvc --wait=false " + " ".join(f"data-{pod.name}" for pod in pods))
-        self.run("kubectl delete pod --wait=false " + " ".join(pod.name for pod in pods))
+        self.run(FAIL_PODS + " ".join(pod.name for pod in pods))
         await_condition("the pods to stop", lambda: not set(pods) & set(self.kubelet.nodes().values()))
         self.kubelet.held = set()
 
     def hold_down(self, *numbers: int) -> None:
         self.kubelet.held = {f"steadfast-{number}" for number in numbers}
-        # kubectl may wait for ever, if a new pod takes the name.
-        self.run("kubectl delete pod --wait=false " + " ".join(self.kubelet.held))
+        self.run(FAIL_PODS + " ".join(self.kubelet.held))
         await_condition("the pods to stop", lambda: self.kubelet.held.isdisjoint(self.kubelet.nodes()))
 
     @contextlib.contextmanager
@@ -258,33 +259,40 @@ def upgrade_beside_an_outage(it: Deployment) -> None:
     it.check_keys()
 
 
-@contextlib.contextmanager
-def known_fault(message: str) -> Iterator[None]:
-    """Expects the assertion with this message to fail. See Known faults."""
-    try:
-        yield
-    except AssertionError as failure:
-        if str(failure) != message:
-            raise
-        print(f"failed as expected: {message}", flush=True)
-    else:
-        raise AssertionError(f"no longer fails, so take it off the page Known faults: {message}")
+def restart_beside_an_outage(it: Deployment) -> None:
+    def restart_without_pod_0() -> dict[str, Pod]:
+        it.hold_down(0)
+        majority = it.kubelet.nodes()
+        it.run("kubectl rollout restart statefulset steadfast")
+        await_condition("the deletion of pod 2", majority["steadfast-2"].deleted.is_set)
+        return majority
 
+    def stop_all(command: str) -> None:
+        restart_without_pod_0()
+        # By then pod 2 waits.
+        time.sleep(5)
+        began = time.monotonic()
+        it.run(command)
+        await_condition(f"the pods to stop after {command}", lambda: not it.kubelet.nodes(), 60)
+        print(f"{command}: stopped after {time.monotonic() - began:.0f} s", flush=True)
+        it.kubelet.held = set()
 
-def known_fault_restart_beside_an_outage(it: Deployment) -> None:
     it.helm()
     it.await_cluster("installed", 3)
-    it.hold_down(0)
-    majority = list(it.kubelet.nodes().values())
-    it.run("kubectl rollout restart statefulset steadfast")
-    deadline = time.monotonic() + 15
-    while time.monotonic() < deadline and not any(pod.deleted.is_set() for pod in majority):
-        time.sleep(0.2)
-    message = "a restart has stopped a pod that the majority needs"
-    with known_fault(message):
-        assert not any(pod.deleted.is_set() for pod in majority), message
-    it.kubelet.held = set()
-    it.await_cluster("restarted once the pod was back", 3)
+    with it.load():
+        # A pod that merely waited for some time would stop by then.
+        majority, deadline = restart_without_pod_0(), time.monotonic() + 60
+        while time.monotonic() < deadline:
+            assert it.kubelet.nodes() == majority, "a restart has stopped a pod that the majority needs"
+            time.sleep(0.2)
+        it.ask_service("PUT", "/v1/kv/beside-the-outage")
+        it.kubelet.held = set()
+        it.await_cluster("restarted once the pod was back", 3)
+    stop_all("kubectl scale statefulset steadfast --replicas=0")
+    it.run("kubectl scale statefulset steadfast --replicas=3")
+    it.await_cluster("started again", 3)
+    it.check_keys()
+    stop_all("helm uninstall steadfast")
 
 
 def several_survivors(it: Deployment) -> None:
