@@ -60,13 +60,25 @@ spec:
     - { name: redis-cluster, port: 7601, targetPort: redis-cluster }
     - { name: sentinel, port: 7801, targetPort: sentinel }
 ---
+# A name for the pods that are ready and not terminating. By it a pod tells its own restart from a stop of all.
+apiVersion: v1
+kind: Service
+metadata:
+  name: steadfast-ready
+  labels: {"app":"steadfast","app.kubernetes.io/instance":"steadfast","app.kubernetes.io/name":"steadfast"}
+spec:
+  clusterIP: None
+  selector: { app: steadfast }
+  ports:
+    - { name: http, port: 7301, targetPort: http }
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: steadfast
   labels: {"app":"steadfast","app.kubernetes.io/instance":"steadfast","app.kubernetes.io/name":"steadfast"}
   annotations:
-    checksum/pod-template: "7aa7f422e240badd2f2fbf6b522ada4d4119d798082c4a582b0b96d4c319e2ac"
+    checksum/pod-template: "10ba494608226f703a5366156eb1ba4e56cd83e3a9f5718ea9119965aa60bc7a"
 spec:
   serviceName: steadfast-nodes
   replicas: 3
@@ -91,7 +103,8 @@ spec:
       volumes:
         - name: token
           secret: { secretName: "steadfast", defaultMode: 288 }
-      terminationGracePeriodSeconds: 20
+      # The longest wait in the preStop hook. A node itself stops within seconds.
+      terminationGracePeriodSeconds: 604800
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -145,20 +158,38 @@ spec:
               path: /livez
               port: http
             periodSeconds: 2
+            terminationGracePeriodSeconds: 20
           livenessProbe:
             failureThreshold: 6
             httpGet:
               path: /livez
               port: http
+            terminationGracePeriodSeconds: 20
             timeoutSeconds: 5
           readinessProbe:
             httpGet:
               path: /readyz
               port: http
             periodSeconds: 2
-          # The service keeps routing to a terminating pod for a moment.
+          # A rollout deletes this pod even if one with a lower number is down. The node then runs on until it may stop.
           lifecycle:
-            preStop: { exec: { command: [sleep, "3"] } }
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    # The service keeps routing to a terminating pod for a moment.
+                    sleep 3
+                    # If no ready pod is meant to stay, the whole cluster is stopping. An image has getent or BusyBox.
+                    ready=steadfast-ready.$NAMESPACE.svc
+                    some_pod_stays() { getent hosts "$ready" || busybox timeout 5 wget -q -O - "http://$ready:7301/livez"; }
+                    # Only a no holds the node. An image of 0.5 lacks the command.
+                    is_needed() { steadfast node may-stop --unless-broken --wait=20s "$STEADFAST_ADVERTISE_PEER"; test $? -eq 9; }
+                    # One failed lookup does not end a wait that has begun.
+                    if some_pod_stays; then
+                      while is_needed && { some_pod_stays || { sleep 5; some_pod_stays; }; }; do :; done
+                    fi
           resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"500m","memory":"1Gi"}}
   volumeClaimTemplates:
     - metadata:

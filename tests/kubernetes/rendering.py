@@ -131,7 +131,17 @@ class Checks:
         assert_refused("more than 45", fullnameOverride="a" * 46)
 
     def values_of_0_4(self) -> None:
-        """They give the same objects as then, but for more labels and annotations, and named target ports."""
+        """They give the same objects as then, but for more labels and annotations, named target ports, and the wait before a stop."""
+        def without_wait(objects: dict[str, Any]) -> dict[str, Any]:
+            del objects["Service/shop-ready"]
+            pod = pods(objects)["StatefulSet/shop"]["spec"]
+            [it] = pod["containers"]
+            assert pod["terminationGracePeriodSeconds"] == 7 * 24 * 3600
+            it["lifecycle"]["preStop"]["exec"]["command"] = ["sleep", "3"]
+            for probe in "startupProbe", "livenessProbe":
+                pod["terminationGracePeriodSeconds"] = it[probe].pop("terminationGracePeriodSeconds")
+            return objects
+
         def assert_kept(old: Any, new: Any, path: str) -> None:
             if isinstance(old, dict):
                 # See exceptions.toml: values-of-chart-0-4.
@@ -150,7 +160,7 @@ class Checks:
         shutil.copy(released / "values.yaml", reused)
         for chart in CHART, reused:
             for values in {}, OPTIONS_OF_0_4:
-                assert_kept(render(released, **values), render(chart, **values), "")
+                assert_kept(render(released, **values), without_wait(render(chart, **values)), "")
         assert render(reused, **ALL_OBJECTS).keys() == render(**ALL_OBJECTS).keys()
 
     def labels(self) -> None:
@@ -215,7 +225,8 @@ class Checks:
     def probes(self) -> None:
         tcp = {"tcpSocket": {"port": "redis"}, "periodSeconds": 7}
         [it] = node(startupProbe={"failureThreshold": 900}, livenessProbe={"enabled": False}, readinessProbe=tcp)["containers"]
-        assert it["startupProbe"] == {"httpGet": {"path": "/livez", "port": "http"}, "periodSeconds": 2, "failureThreshold": 900}
+        assert it["startupProbe"] == {"httpGet": {"path": "/livez", "port": "http"}, "periodSeconds": 2, "failureThreshold": 900,
+                                      "terminationGracePeriodSeconds": 20}
         assert "livenessProbe" not in it and it["readinessProbe"] == tcp
         assert_refused("readinessProbe", readinessProbe={"enabled": False})
 

@@ -85,6 +85,8 @@ securityContext: {}
 startupProbe: {}
 livenessProbe: {}
 readinessProbe: {}
+# For how long a pod that has been deleted keeps running if a majority needs its node: a week.
+terminationGracePeriodSeconds: 604800
 # For the nodes' pods, as in a pod's spec, such as for an audit log.
 extraVolumes: []
 extraVolumeMounts: []

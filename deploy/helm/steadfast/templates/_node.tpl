@@ -26,7 +26,8 @@ spec:
     {{- range .Values.extraVolumes }}
     - {{ toJson . }}
     {{- end }}
-  terminationGracePeriodSeconds: 20
+  # The longest wait in the preStop hook. A node itself stops within seconds.
+  terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 604800 | int64 }}
   {{- with include "steadfast.serviceAccount" $ }}
   {{- include "steadfast.runAs" . | nindent 2 }}
   {{- end }}
@@ -70,12 +71,28 @@ spec:
         - { name: {{ $port }}, containerPort: {{ $number }} }
         {{- end }}
       # A node answers /livez while it loads its data. Probes stay plain HTTP with TLS, too.
-      {{- include "steadfast.probe" (dict "values" .Values "name" "startupProbe" "path" "/livez" "timing" (dict "periodSeconds" 2 "failureThreshold" 300)) | nindent 6 }}
-      {{- include "steadfast.probe" (dict "values" .Values "name" "livenessProbe" "path" "/livez" "timing" (dict "timeoutSeconds" 5 "failureThreshold" 6)) | nindent 6 }}
+      {{- include "steadfast.probe" (dict "values" .Values "name" "startupProbe" "path" "/livez" "timing" (dict "periodSeconds" 2 "failureThreshold" 300 "terminationGracePeriodSeconds" 20)) | nindent 6 }}
+      {{- include "steadfast.probe" (dict "values" .Values "name" "livenessProbe" "path" "/livez" "timing" (dict "timeoutSeconds" 5 "failureThreshold" 6 "terminationGracePeriodSeconds" 20)) | nindent 6 }}
       {{- include "steadfast.probe" (dict "values" .Values "name" "readinessProbe" "path" "/readyz" "timing" (dict "periodSeconds" 2)) | nindent 6 }}
-      # The service keeps routing to a terminating pod for a moment.
+      # A rollout deletes this pod even if one with a lower number is down. The node then runs on until it may stop.
       lifecycle:
-        preStop: { exec: { command: [sleep, "3"] } }
+        preStop:
+          exec:
+            command:
+              - sh
+              - -c
+              - |
+                # The service keeps routing to a terminating pod for a moment.
+                sleep 3
+                # If no ready pod is meant to stay, the whole cluster is stopping. An image has getent or BusyBox.
+                ready={{ $name }}-ready.$NAMESPACE.svc
+                some_pod_stays() { getent hosts "$ready" || busybox timeout 5 wget -q -O - "http://$ready:{{ $ports.http }}/livez"; }
+                # Only a no holds the node. An image of 0.5 lacks the command.
+                is_needed() { steadfast node may-stop --unless-broken --wait=20s "$STEADFAST_ADVERTISE_PEER"; test $? -eq 9; }
+                # One failed lookup does not end a wait that has begun.
+                if some_pod_stays; then
+                  while is_needed && { some_pod_stays || { sleep 5; some_pod_stays; }; }; do :; done
+                fi
       resources: {{ toJson .Values.resources }}
 {{- end }}
 

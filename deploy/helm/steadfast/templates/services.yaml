@@ -32,3 +32,15 @@ spec:
     {{- range $port, $number := omit $ports "peer" }}
     - { name: {{ $port }}, port: {{ $number }}, targetPort: {{ $port }} }
     {{- end }}
+---
+# A name for the pods that are ready and not terminating. By it a pod tells its own restart from a stop of all.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-ready
+  labels: {{ include "steadfast.labels" (list $) }}
+spec:
+  clusterIP: None
+  selector: { app: {{ $name }} }
+  ports:
+    - { name: http, port: {{ $ports.http }}, targetPort: http }
