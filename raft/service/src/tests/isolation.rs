@@ -138,6 +138,10 @@ fn late_shard_logs_no_part_of_a_commit_whose_other_holds_have_lapsed() {
 }
 
 // See docs/reference/known-faults.md. The first seed that shows the fault ends the test.
+//
+// A commit crosses the lossy links once for each of its steps: the last commit's finish, the hold, calls to the leader's
+// workspace, the prepare, and the decision if that node coordinates. One retransmission outlasts a first hold, and the
+// batch starts again. So the write often ends only when the node has handed over its last shard, over the same links.
 #[test]
 #[should_panic(expected = "a write across shards has waited over 3 s")]
 fn known_fault_write_across_shards_is_slow_beside_a_node_that_loses_packets() {
