@@ -267,6 +267,16 @@ fn a_script_of_many_small_writes_gets_the_whole_quota_and_no_more() {
     });
 }
 
+#[test]
+fn the_text_of_a_refusal_names_no_share() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        let reply = call(&hosts[0], &["SET", "job", &"x".repeat(KEYS_MAX * KEY_BYTES)]).await.unwrap();
+        let text = reply.failure().expect("it exceeds the quota").message();
+        assert!(!text.contains(|it: char| it.is_ascii_digit()), "{text}");
+    });
+}
+
 // See Known faults.
 #[test]
 #[should_panic(expected = "a write may use the room that it frees")]
