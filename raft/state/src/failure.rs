@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use steadfast_codec::types::{KeyError, ReleaseVersion, ValueTooLong};
-use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode};
+use steadfast_codec::types::{KeyError, ReleaseVersion, Slot, ValueTooLong};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident = $prefix:literal,)*) => {
@@ -101,18 +101,42 @@ impl FailureKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     kind: FailureKind,
-    message: Cow<'static, str>,
+    message: FailureMessage,
 }
+
+/// The rare variant is boxed, so that it makes no reply larger.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum FailureMessage {
+    Plain(Cow<'static, str>),
+    WithNeed(Box<QuotaRefusal>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct QuotaRefusal {
+    message: String,
+    namespace: String,
+    need: QuotaNeed,
+}
+
+/// The share of a quota with which a shard would have taken a refused write, after the earlier writes of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QuotaNeed {
+    /// A slot of that shard.
+    pub slot: Slot,
+    pub share_bytes: u64,
+}
+
+layout!(struct QuotaNeed { slot, share_bytes });
 
 impl Failure {
     /// `message` excludes the kind's prefix.
     pub fn new(kind: FailureKind, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind, message: message.into() }
+        Self { kind, message: FailureMessage::Plain(message.into()) }
     }
 
     /// Makes a failure that can be a constant. `message` excludes the kind's prefix.
     pub const fn from_static(kind: FailureKind, message: &'static str) -> Self {
-        Self { kind, message: Cow::Borrowed(message) }
+        Self { kind, message: FailureMessage::Plain(Cow::Borrowed(message)) }
     }
 
     /// Makes a [`FailureKind::InvalidArgument`].
@@ -152,7 +176,7 @@ impl Failure {
             ("this command would look at too many items at once", FailureKind::TooManyVisits),
         ];
         let is_plain = matches!(self.kind, FailureKind::Generic | FailureKind::Limit);
-        let limit = BEGINNINGS.into_iter().find(|(beginning, _)| is_plain && self.message.starts_with(beginning));
+        let limit = BEGINNINGS.into_iter().find(|(beginning, _)| is_plain && self.message().starts_with(beginning));
         Self { kind: limit.map_or(self.kind, |(_, kind)| kind), ..self }
     }
 
@@ -162,17 +186,36 @@ impl Failure {
 
     /// Returns the failure's text without the kind's prefix.
     pub fn message(&self) -> &str {
-        &self.message
+        match &self.message {
+            FailureMessage::Plain(message) => message,
+            FailureMessage::WithNeed(refusal) => &refusal.message,
+        }
+    }
+
+    /// Returns the name of the namespace whose quota has refused, and what a loan would have to grant. No text has
+    /// these, so neither a script nor a parsed failure can name any.
+    pub fn quota_need(&self) -> Option<(&str, QuotaNeed)> {
+        let FailureMessage::WithNeed(refusal) = &self.message else { return None };
+        Some((refusal.namespace.as_str(), refusal.need))
+    }
+
+    pub(crate) fn with_quota_need(self, namespace: String, need: QuotaNeed) -> Self {
+        let refusal = QuotaRefusal { message: self.message().to_owned(), namespace, need };
+        Self { kind: self.kind, message: FailureMessage::WithNeed(Box::new(refusal)) }
     }
 
     /// Returns the length of the failure's text, prefix included.
     pub(crate) fn text_len(&self) -> usize {
-        self.kind.prefix().len() + self.message.len()
+        self.kind.prefix().len() + self.message().len()
     }
 
     /// Returns the failure with `more` appended to its message.
-    pub fn with_suffix(self, more: &str) -> Self {
-        Self::new(self.kind, self.message.into_owned() + more)
+    pub fn with_suffix(mut self, more: &str) -> Self {
+        match &mut self.message {
+            FailureMessage::Plain(message) => message.to_mut().push_str(more),
+            FailureMessage::WithNeed(refusal) => refusal.message.push_str(more),
+        }
+        self
     }
 
     /// Returns the failure with a kind that nodes of this release can decode, and the same text.
@@ -185,32 +228,44 @@ impl Failure {
     /// Returns the `EXECABORT` error of the transaction that is undone because it exceeded a limit with this failure.
     pub fn to_execabort_error(&self) -> Self {
         let is_plain = self.kind.prefix() == FailureKind::Generic.prefix();
-        let cause = if is_plain { self.message.clone() } else { self.to_string().into() };
+        let cause = if is_plain { self.message().to_owned() } else { self.to_string() };
         Self::new(FailureKind::RolledBack, cause)
     }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.kind.prefix(), self.message)
+        write!(f, "{}{}", self.kind.prefix(), self.message())
     }
 }
 
 impl std::error::Error for Failure {}
 
+/// Precedes a namespace's name, its need and their failure, in the place of a kind. Since 0.6.
+const NEED_TAG: u8 = u8::MAX;
+
 /// Encodes a failure with the number of its exact kind. Kinds are therefore only ever appended.
 impl Encode for Failure {
     fn put(&self, out: &mut impl ByteSink) {
+        if let FailureMessage::WithNeed(refusal) = &self.message {
+            (NEED_TAG, &refusal.namespace, refusal.need).put(out);
+        }
         (self.kind as u8).put(out);
-        out.put_bytes32(self.message.as_bytes());
+        out.put_bytes32(self.message().as_bytes());
     }
 }
 
 impl Decode for Failure {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let has_need = input.remaining_bytes().starts_with(&[NEED_TAG]);
+        let need = if has_need { Some(input.read::<(u8, String, QuotaNeed)>()?) } else { None };
         let (tag, message): (u8, Bytes) = input.read()?;
         let (kind, _) = PREFIXES.get(usize::from(tag)).ok_or(DecodeError::UnknownTag { what: "failure", tag })?;
-        Ok(Self::new(*kind, String::from_utf8_lossy(&message).into_owned()))
+        let failure = Self::new(*kind, String::from_utf8_lossy(&message).into_owned());
+        Ok(match need {
+            Some((_, namespace, need)) => failure.with_quota_need(namespace, need),
+            None => failure,
+        })
     }
 }
 
@@ -262,6 +317,16 @@ mod tests {
             assert_eq!(Failure::parse(&failure.to_string()), failure);
         }
         assert_eq!(Failure::parse("SLOW down").kind(), FailureKind::Custom);
+    }
+
+    #[test]
+    fn a_need_is_encoded_before_its_failure_and_is_in_no_text() {
+        let need = QuotaNeed { slot: Slot::new(7).unwrap(), share_bytes: 9 };
+        let failure = Failure::new(FailureKind::OutOfMemory, "a").with_quota_need("n".into(), need).with_suffix("b");
+        let golden = b"\xff\0\x01n\0\x07\0\0\0\0\0\0\0\x09\x05\0\0\0\x02ab";
+        assert_eq!(failure.to_bytes(), golden[..]);
+        assert_eq!(Failure::get(&mut &golden[..]), Ok(failure.clone()));
+        assert_eq!(Failure::parse(&failure.to_string()), Failure::new(FailureKind::OutOfMemory, "ab"));
     }
 
     #[test]

@@ -16,10 +16,10 @@ use steadfast_codec::{Encode, Feature};
 use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest, QuotaNeedsRequest};
 use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit, QuotaNeed};
+use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
-use steadfast_state::failure::FailureKind;
+use steadfast_state::failure::{FailureKind, QuotaNeed};
 use steadfast_state::keyspace::charge::KEY_OVERHEAD_BYTES_MAX;
 use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::Instant;
@@ -218,7 +218,7 @@ fn need_of(sent: &Sent) -> Option<(String, QuotaNeed)> {
     match sent {
         Ok((response, _)) => {
             let WriteResult::Undone(why) = &response.body else { return None };
-            QuotaNeed::of_failure(why).map(|(name, need)| (name.to_owned(), need))
+            why.quota_need().map(|(name, need)| (name.to_owned(), need))
         }
         Err(RequestError::NotApplied(RequestRefusal::OverLimit(it))) => Some((it.namespace.clone(), it.need?)),
         Err(_) => None,

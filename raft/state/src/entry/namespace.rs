@@ -8,11 +8,11 @@
 use std::fmt;
 
 use steadfast_codec::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use steadfast_codec::types::{ReleaseVersion, Slot, TtlMs};
+use steadfast_codec::types::{ReleaseVersion, TtlMs};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 use super::eviction::EvictionPolicy;
-use crate::failure::{Failure, FailureKind};
+use crate::failure::{Failure, FailureKind, QuotaNeed};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceTable {
@@ -220,35 +220,6 @@ pub struct NamespaceViolation {
     pub need: Option<QuotaNeed>,
 }
 
-/// The share of a quota with which a shard would have taken a refused write, after the earlier writes of its request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct QuotaNeed {
-    /// A slot of that shard.
-    pub slot: Slot,
-    pub share_bytes: u64,
-}
-
-/// The words before the namespace's name, the bytes and the slot in the text of a refusal that has a need.
-const NEED_WORDS: [&str; 3] = [
-    "the namespace ",
-    " would exceed its quota, or the part that this shard can get: ",
-    " bytes in the shard of slot ",
-];
-
-impl QuotaNeed {
-    /// Returns the namespace's name and the need, if a call has failed for a violation that has one. A failure has only
-    /// a kind and a text on its way through scripts and between nodes. What a script raises is of another kind.
-    pub fn of_failure(failure: &Failure) -> Option<(&str, Self)> {
-        let [before_name, before_bytes, before_slot] = NEED_WORDS;
-        let text =
-            failure.message().strip_prefix(before_name).filter(|_| failure.kind() == FailureKind::OutOfMemory)?;
-        let (name, rest) = text.split_once(before_bytes)?;
-        let (bytes, rest) = rest.split_once(before_slot)?;
-        let slot = Slot::new(rest.split_once(';')?.0.parse().ok()?)?;
-        Some((name, Self { slot, share_bytes: bytes.parse().ok()? }))
-    }
-}
-
 /// The limits of a namespace. The numbers are sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -279,17 +250,17 @@ impl From<&NamespaceViolation> for Failure {
             NamespaceLimit::Quota => FailureKind::OutOfMemory,
             NamespaceLimit::ValueSize => FailureKind::Limit,
         };
-        Self::new(kind, format!("{violation}; {ADVICE}"))
+        let failure = Self::new(kind, format!("{violation}; {ADVICE}"));
+        match violation.need {
+            Some(need) => failure.with_quota_need(violation.namespace.clone(), need),
+            None => failure,
+        }
     }
 }
 
 impl fmt::Display for NamespaceViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { limit, bytes_max, namespace, need } = self;
-        if let Some(QuotaNeed { slot, share_bytes }) = need {
-            let [before_name, before_bytes, before_slot] = NEED_WORDS;
-            return write!(f, "{before_name}{namespace}{before_bytes}{share_bytes}{before_slot}{}", slot.number());
-        }
+        let Self { limit, bytes_max, namespace, .. } = self;
         match limit {
             NamespaceLimit::Quota => {
                 write!(f, "the namespace {namespace} would exceed its quota, or the part that this shard can get")
@@ -349,12 +320,12 @@ impl Decode for NamespaceViolation {
 }
 
 layout!(struct NamespaceConfig { name, prefix, quota_bytes, policy, default_ttl, value_bytes_max });
-layout!(struct QuotaNeed { slot, share_bytes });
 layout!(enum NamespaceLimit as u8, "limit", [Self::Quota, Self::ValueSize]);
 
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
+    use steadfast_codec::types::Slot;
 
     use super::*;
 
@@ -393,7 +364,7 @@ mod tests {
             assert_eq!(violation.to_bytes(), golden);
             assert_eq!(NamespaceViolation::get(&mut &golden[..]), Ok(violation.clone()));
             let failure = Failure::from(&violation).with_suffix(" script: 1f, on @user_script:1.");
-            assert_eq!(QuotaNeed::of_failure(&failure), need.map(|it| ("n", it)));
+            assert_eq!(failure.quota_need(), need.map(|it| ("n", it)));
         }
     }
 

@@ -12,7 +12,8 @@ use steadfast_codec::types::{Key, ReleaseVersion, Slot};
 use super::charge::Charge;
 use super::undo::Savepoint;
 use super::{AppliedKeyChanges, Keyspace};
-use crate::entry::namespace::{NamespaceLimit, NamespaceViolation, QuotaNeed};
+use crate::entry::namespace::{NamespaceLimit, NamespaceViolation};
+use crate::failure::QuotaNeed;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::usage::{KeyTotals, StoredTotals};
 
