@@ -2,15 +2,17 @@
 
 use futures_util::future::join_all;
 use steadfast_cluster::membership::changes::MembershipChangeRequest::Split;
+use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy::{self, AllKeysLru, NoEviction, VolatileLru};
 
-use super::cross_shard::{call, parse};
+use super::cross_shard::{call, leader_of, parse, shard_of};
 use super::namespaces::{set_namespace, test_namespace};
 use super::reshards::{bootstrap_shards, split_and_merge};
 use super::sessions::{deadline, open, run};
 use super::*;
 use crate::keys::blocking::{FillPolicy, LongPollRead};
+use crate::keys::rounds::ClientCalls;
 use crate::modifiers::{IdempotencyKey, WriteModifiers};
 
 /// The quota holds so many of the keys that `fill` writes.
@@ -155,6 +157,49 @@ fn keys_that_cannot_be_evicted_never_exceed_the_quota() {
 }
 
 #[test]
+fn under_a_volatile_policy_one_slot_gets_the_whole_quota_and_no_more() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, VolatileLru).await;
+        for (key, value) in (0..KEYS_MAX - 10).map(|number| key_and_value("b", number)) {
+            assert_eq!(call(&hosts[0], &["SET", &key, &value, "EX", "999"]).await, Ok(RedisReply::Done));
+        }
+        assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX - 10, "nothing is evicted below the quota");
+        assert_eq!(fill(&hosts[1], "a", KEYS_MAX + 5).await, KEYS_MAX);
+        assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX, "the keys with a TTL have made room");
+    });
+}
+
+#[test]
+fn a_key_borrows_room_to_lose_its_ttl() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, VolatileLru).await;
+        let value = "x".repeat(50 * KEY_BYTES);
+        assert_eq!(call(&hosts[0], &["SET", "job{a}", &value, "EX", "999"]).await, Ok(RedisReply::Done));
+        assert_eq!(call(&hosts[0], &["PERSIST", "job{a}"]).await, Ok(RedisReply::Integer(1)));
+        assert_eq!(fill(&hosts[0], "b", KEYS_MAX).await, 9);
+    });
+}
+
+#[test]
+fn writes_that_may_borrow_share_rounds_and_get_the_whole_quota() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, VolatileLru).await;
+        let host = &hosts[leader_of(&hosts, shard_of(&hosts, "job{a}"))];
+        let set = async |number: usize| {
+            let (key, value) = key_and_value("a", number);
+            let PreparedCall { call, summary } = PreparedCall::new(parse(host, &["SET", &key, &value])).unwrap();
+            let mut client = ClientCalls { calls: vec![call], summaries: vec![summary], replies: Vec::new() };
+            let time = Instant::now()..deadline();
+            let member = host.node.keys().join_round(&mut client, ReadConsistency::Linearizable, time);
+            member.expect("it is ordinary").await.unwrap();
+            usize::from(client.replies == [RedisReply::Done])
+        };
+        let accepted: usize = join_all((0..KEYS_MAX + 5).map(set)).await.iter().sum();
+        assert_eq!((accepted, count_keys_later(host).await), (KEYS_MAX, KEYS_MAX));
+    });
+}
+
+#[test]
 fn a_write_across_shards_gets_room_where_it_adds() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_quota(&hosts, 3, NoEviction).await;
@@ -287,16 +332,6 @@ fn known_fault_room_that_a_write_frees_counts_in_no_other_shard() {
         assert_eq!(call(&hosts[0], &["SET", "job{a}", &value]).await, Ok(RedisReply::Done));
         let reply = call(&hosts[0], &["RENAME", "job{a}", "job{b}"]).await;
         assert_eq!(reply, Ok(RedisReply::Done), "a write may use the room that it frees");
-    });
-}
-
-// See Known faults.
-#[test]
-#[should_panic(expected = "one slot gets the whole quota")]
-fn known_fault_a_volatile_policy_divides_the_quota_by_slots() {
-    with_hosts(3, |hosts, _| async move {
-        bootstrap_with_quota(&hosts, 2, VolatileLru).await;
-        assert_eq!(fill(&hosts[0], "a", KEYS_MAX).await, KEYS_MAX, "one slot gets the whole quota");
     });
 }
 

@@ -292,10 +292,11 @@ mod tests {
             let client = Client::new(&["http://node".to_owned()], None).unwrap();
             let client = client.with_transport(Arc::new(UnevenNamespace));
             // These hash tags have the slots 3,300 and 15,495.
-            for (name, fits) in [("cart/{b}", true), ("cart/{a}", false)] {
+            for (name, fits) in [("cart/{b}", false), ("cart/{a}", true)] {
                 let mut budgets = Budgets::read_for_user(&client).await.unwrap();
                 let key = Key::new(Database::ZERO, name.into()).unwrap();
-                budgets.of(&key).for_each(|budget| budget.grown_bytes += 100);
+                budgets.count_deleted(&Key::new(Database::ZERO, "cart/{a}old".into()).unwrap(), 490);
+                budgets.of(&key).for_each(|budget| budget.grown_bytes += 600);
                 assert_eq!(budgets.excesses().is_empty(), fits, "{name}");
             }
         });
