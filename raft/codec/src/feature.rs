@@ -175,8 +175,8 @@ features! {
         MemoryLoans,
         /// A refusal by a quota names the share that its shard needs, and a loan grants exactly that.
         QuotaNeeds,
-        /// A shard has a share of its own for the ephemeral keys of a namespace that evicts any key.
-        EphemeralShares,
+        /// A shard has a share of its own for the keys that a namespace's policy may not evict.
+        PinnedShares,
         /// A follower's memory budget names the size of its replica.
         SizedMemoryBudgets,
         /// A key is charged what it takes, and ages only as other keys' counts rise.

@@ -155,11 +155,16 @@ impl TargetCluster {
 
     /// Whether all nodes have [`Feature::Handovers`].
     pub(crate) async fn has_handovers(&self) -> Result<bool, LoadError> {
+        self.has_feature(Feature::Handovers).await
+    }
+
+    /// Whether all nodes have a feature of release 0.6 or later. Earlier ones do not tell their release.
+    pub(crate) async fn has_feature(&self, feature: Feature) -> Result<bool, LoadError> {
         let Some(RedisReply::Bytes(release)) = self.ask_if_known(&FollowRequest::Release).await? else {
             return Ok(false);
         };
         let release = ReleaseVersion::from_bytes(release).map_err(|error| LoadError::Unreadable(error.to_string()))?;
-        Ok(Feature::Handovers.release() <= release)
+        Ok(release.has(feature))
     }
 
     /// Returns the memory of each node that has a limit. A release that borrows none does not tell.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Key, ShardId};
 use steadfast_codec::{Encode, Feature};
-use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, RequestError, RequestRefusal, ShardResponse};
+use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest, QuotaNeedsRequest};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceLimit};
@@ -41,8 +41,7 @@ type Sent = Result<(ShardResponse<WriteResult>, bool), RequestError>;
 impl<'a> KeysHandle<'a> {
     /// Whether calls write to a namespace whose shards lend each other room.
     pub fn may_borrow_for_calls(self, calls: &[RedisCall]) -> bool {
-        let written = calls.iter().filter(|call| call.is_write()).flat_map(RedisCall::stored_keys);
-        self.inner.ctx.with_cluster_map(|map| may_borrow_for(map, written))
+        self.inner.ctx.with_cluster_map(|map| may_borrow_for(map, calls))
     }
 
     /// Runs several calls that [may borrow](Self::may_borrow_for_calls). If one exceeds a limit, all may be
@@ -62,8 +61,9 @@ impl<'a> KeysHandle<'a> {
         self.inner.ctx.with_cluster_map(|map| {
             // A script may write keys that it does not declare.
             let may_write_anywhere = || request.calls().any(|call| call.is_write() && call.as_script().is_some());
-            may_borrow_for(map, request.written_keys())
-                || has_lending_namespace(map) && map.release().has(Feature::QuotaNeeds) && may_write_anywhere()
+            has_lending_namespace(map)
+                && (request.all_commands().any(|command| may_borrow_for_command(map, command))
+                    || map.release().has(Feature::QuotaNeeds) && may_write_anywhere())
                 || request.modifiers().owner.is_some() && lends_to_ephemeral_keys(map)
         })
     }
@@ -75,6 +75,11 @@ impl<'a> KeysHandle<'a> {
         large_reply: LargeReply,
         deadline: Instant,
     ) -> Sent {
+        if let Some(round) = request.batch_options_mut().filter(|options| 0 < options.other_clients) {
+            // If it is undone, each client borrows alone, so that none waits for another's loan.
+            round.is_transaction = true;
+            return Box::pin(self.send_until_final(request, large_reply, deadline)).await;
+        }
         let is_pipeline = request.batch_options().is_some_and(|options| !options.is_transaction);
         if !is_pipeline {
             return self.send_atomically(request, large_reply, deadline).await;
@@ -84,12 +89,6 @@ impl<'a> KeysHandle<'a> {
         transaction.batch_options_mut().expect("it is a batch").is_transaction = true;
         let (mut response, spans_shards) = self.send_atomically(&mut transaction, large_reply, deadline).await?;
         match &response.body {
-            // Each client of a round may get a loan that all together do not.
-            WriteResult::Undone(_) if request.batch_options().is_some_and(|options| 0 < options.other_clients) => {
-                return Err(RequestError::NotApplied(RequestRefusal::Overloaded {
-                    bound: InflightLimitKind::Proposals,
-                }));
-            }
             // The calls that exceed no limit must run: in the caller's smaller batches, or else with the room at hand.
             WriteResult::Undone(_) if 1 < request.commands.len() => {
                 if large_reply == LargeReply::Allowed || split_until < Instant::now() {
@@ -149,7 +148,7 @@ impl<'a> KeysHandle<'a> {
         let owner_of = owners(Arc::clone(&table));
         let mut wanted = BTreeMap::<_, u64>::new();
         for (key, bytes) in request.all_commands().flat_map(|command| estimate_growth(command, &owner_of)) {
-            let Some(namespace) = lending_namespace(table.cluster_map(), &key) else { continue };
+            let Some(namespace) = namespace_of(table.cluster_map(), &key).filter(|it| it.lends()) else { continue };
             let sum = wanted.entry((namespace.name.clone(), owner_of(key.as_bytes()))).or_default();
             *sum = sum.saturating_add(factor.saturating_mul(bytes as u64 + KEY_OVERHEAD_BYTES_MAX));
         }
@@ -190,17 +189,52 @@ fn estimate_call_growth(call: &RedisCall) -> Vec<(Key, usize)> {
     growing.into_iter().map(|key| (key, bytes)).collect()
 }
 
-pub(super) fn may_borrow_for(map: &ClusterMap, mut written_keys: impl Iterator<Item = Key>) -> bool {
-    has_lending_namespace(map) && written_keys.any(|key| lending_namespace(map, &key).is_some())
+pub(super) fn may_borrow_for(map: &ClusterMap, calls: &[RedisCall]) -> bool {
+    has_lending_namespace(map) && calls.iter().any(|call| may_borrow_for_call(map, call))
+}
+
+fn may_borrow_for_command(map: &ClusterMap, command: &KeyCommand) -> bool {
+    match command {
+        KeyCommand::Call(call) => may_borrow_for_call(map, call),
+        KeyCommand::Put { key, ttl, .. } => lends_to(map, key, |it| ttl.is_some() || it.default_ttl.is_some()),
+        KeyCommand::Increment(increment) => lends_to(map, &increment.key, |_| false),
+        KeyCommand::Get(_) | KeyCommand::Delete(_) | KeyCommand::Session(_) => false,
+    }
+}
+
+fn may_borrow_for_call(map: &ClusterMap, call: &RedisCall) -> bool {
+    call.is_write() && call.stored_keys().any(|key| lends_to(map, &key, |namespace| pins_nothing(call, namespace)))
+}
+
+/// Whether a write of `key` may get a loan. Under a `volatile-*` policy, one that pins nothing gets none.
+fn lends_to(map: &ClusterMap, key: &Key, pins_nothing: impl FnOnce(&NamespaceConfig) -> bool) -> bool {
+    namespace_of(map, key).is_some_and(|it| it.lends() || lends_to_keys_without_ttl(map, it) && !pins_nothing(it))
+}
+
+/// Whether a call is sure to leave no key without a TTL. Only the usual writes of a cache are known.
+fn pins_nothing(call: &RedisCall, namespace: &NamespaceConfig) -> bool {
+    match (call.name(), &call.args[..]) {
+        ("SETEX" | "PSETEX" | "EXPIRE" | "PEXPIRE" | "DEL" | "UNLINK", _) => true,
+        ("SET", [_, _]) => namespace.default_ttl.is_some(),
+        ("SET", [_, _, options @ ..]) => options.windows(2).any(|pair| {
+            ["EX", "PX", "EXAT", "PXAT"].iter().any(|name| pair[0].eq_ignore_ascii_case(name.as_bytes()))
+                && pair[1].first().is_some_and(u8::is_ascii_digit)
+        }),
+        _ => false,
+    }
 }
 
 fn has_lending_namespace(map: &ClusterMap) -> bool {
-    map.namespaces().list().iter().any(NamespaceConfig::lends) && has_loans(map, Feature::QuotaLoans)
+    map.namespaces().list().iter().any(|it| it.lends() || lends_to_keys_without_ttl(map, it))
+        && has_loans(map, Feature::QuotaLoans)
+}
+
+fn lends_to_keys_without_ttl(map: &ClusterMap, namespace: &NamespaceConfig) -> bool {
+    namespace.lends_to_keys_without_ttl() && map.release().has(Feature::PinnedShares)
 }
 
 fn lends_to_ephemeral_keys(map: &ClusterMap) -> bool {
-    map.namespaces().list().iter().any(NamespaceConfig::divides_ephemeral_keys)
-        && has_loans(map, Feature::EphemeralShares)
+    map.namespaces().list().iter().any(NamespaceConfig::divides_pinned_keys) && has_loans(map, Feature::PinnedShares)
 }
 
 fn has_loans(map: &ClusterMap, feature: Feature) -> bool {
@@ -208,9 +242,9 @@ fn has_loans(map: &ClusterMap, feature: Feature) -> bool {
     2 < map.shards().len() && map.release().has(feature)
 }
 
-fn lending_namespace<'a>(map: &'a ClusterMap, key: &Key) -> Option<&'a NamespaceConfig> {
+fn namespace_of<'a>(map: &'a ClusterMap, key: &Key) -> Option<&'a NamespaceConfig> {
     let index = map.namespaces().binary_search_by_key_prefix(key.sort_key()).ok()?;
-    Some(&map.namespaces().list()[index]).filter(|it| it.lends())
+    Some(&map.namespaces().list()[index])
 }
 
 /// Returns the name of the namespace that has refused a write, and what its shard needs.

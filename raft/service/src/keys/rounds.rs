@@ -84,6 +84,8 @@ struct RoundKind {
     shard: ShardId,
     is_write: bool,
     is_by_lease: bool,
+    /// Whether a share of a quota may refuse the writes. That undoes the whole round, so no other write joins it.
+    may_borrow: bool,
     forwarding: ForwardingMode,
 }
 
@@ -207,14 +209,14 @@ impl<'a> KeysHandle<'a> {
 
         self.inner.ctx.with_routing_table(|table| {
             let shard = table.shard_for_slot(first.slot).filter(|_| table.cluster_map().scheduled_flush().is_none())?;
-            // The others would wait for its loan.
-            if first.is_write
-                && may_borrow_for(table.cluster_map(), client.calls.iter().flat_map(RedisCall::stored_keys))
-            {
+            // A pipeline may have to be split to borrow.
+            let may_borrow = first.is_write && may_borrow_for(table.cluster_map(), &client.calls);
+            if may_borrow && !others.is_empty() {
                 return None;
             }
             let is_by_lease = !first.is_write && consistency == ReadConsistency::Lease;
-            let kind = RoundKind { shard, is_write: first.is_write, is_by_lease, forwarding: self.node.forwarding };
+            let forwarding = self.node.forwarding;
+            let kind = RoundKind { shard, is_write: first.is_write, is_by_lease, may_borrow, forwarding };
             others.iter().all(|it| table.shard_for_slot(it.slot) == Some(shard)).then_some(kind)
         })
     }

@@ -8,7 +8,7 @@
 //! 1. While a namespace is within its quota, no shard is given less than it was seen to use.
 //! 2. Unless a namespace's shares may overlap, a share is raised only by what other shards are known to have given up.
 //!    An excess that an edit or a late command causes is taken back by the next pass.
-//! 3. Where they overlap, ephemeral keys have further shares, which do not. An index here is that of a
+//! 3. Where they overlap, pinned keys have further shares, which do not. An index here is that of a
 //!    [share](NamespaceTable::share_count), of either kind.
 
 use std::sync::Arc;
@@ -168,7 +168,7 @@ impl RequestRouter {
             let request = QuotaUsageRequest { shard: id, table: Arc::clone(&table) };
             let answer = self.route_and_serve_with_retries(&request, ForwardingMode::Proxy, began_at + timeout).await;
             let (usage, shares) = answer.ok().filter(|(usage, _)| usage.len() == table.share_count())?;
-            let shares = if table.has_ephemeral_shares() { Arc::new(shares.with_ephemeral_shares()) } else { shares };
+            let shares = if table.has_pinned_shares() { Arc::new(shares.with_pinned_shares()) } else { shares };
             Some(ShardQuotas { id, slot_count, usage, shares })
         };
         let shards = join_all(shards.into_iter().map(ask)).await.into_iter().flatten().collect();
@@ -226,8 +226,8 @@ impl RequestRouter {
 
 /// Returns the cluster's namespaces with all kinds of shares that its shards can have, each as large as its quota.
 fn with_all_shares(map: &ClusterMap, namespaces: &NamespaceTable) -> Arc<NamespaceTable> {
-    let has_feature = map.release().has(Feature::EphemeralShares);
-    Arc::new(if has_feature { namespaces.with_ephemeral_shares() } else { namespaces.clone() })
+    let has_feature = map.release().has(Feature::PinnedShares);
+    Arc::new(if has_feature { namespaces.with_pinned_shares() } else { namespaces.clone() })
 }
 
 fn divides_by_use(map: &ClusterMap, namespaces: &NamespaceTable) -> bool {

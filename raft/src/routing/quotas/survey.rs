@@ -94,9 +94,9 @@ impl QuotaSurvey {
         if !self.table.share_overlaps(index) {
             return resting_shares(quota_bytes, &holdings);
         }
-        // No shard can give up its ephemeral keys, so the other keys divide what those leave.
-        let ephemeral = self.table.ephemeral_share_index(index);
-        let kept: Vec<_> = self.shards.iter().map(|shard| ephemeral.map_or(0, |it| shard.usage[it])).collect();
+        // No shard can give up its pinned keys, so the other keys divide what those leave.
+        let pinned = self.table.pinned_share_index(index);
+        let kept: Vec<_> = self.shards.iter().map(|shard| pinned.map_or(0, |it| shard.usage[it])).collect();
         for (holding, kept_bytes) in holdings.iter_mut().zip(&kept) {
             holding.used_bytes = holding.used_bytes.saturating_sub(*kept_bytes);
         }

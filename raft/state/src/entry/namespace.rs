@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   table   version u64 | namespaces u16 | namespace ...
-//!           or, since 0.6: version u64 | 0xffff | ephemeral shares u16 | u64 ... | namespaces u16 | namespace ...
+//!           or, since 0.6: version u64 | 0xffff | pinned shares u16 | u64 ... | namespaces u16 | namespace ...
 //! ```
 
 use std::fmt;
@@ -20,13 +20,13 @@ pub struct NamespaceTable {
     pub version: u64,
     /// Ascending by prefix. No prefix starts with another.
     list: Vec<NamespaceConfig>,
-    /// For each namespace, the most bytes of ephemeral keys that a data shard may hold, if it
-    /// [divides them](NamespaceConfig::divides_ephemeral_keys). Empty in the cluster's table, and before release 0.6.
-    ephemeral_shares: Vec<u64>,
+    /// For each namespace, the most bytes of pinned keys that a data shard may hold, if it
+    /// [divides them](NamespaceConfig::divides_pinned_keys). Empty in the cluster's table, and before release 0.6.
+    pinned_shares: Vec<u64>,
 }
 
 /// No table has so many namespaces.
-const EPHEMERAL_SHARES_MARK: u16 = u16::MAX;
+const PINNED_SHARES_MARK: u16 = u16::MAX;
 
 /// The settings of the keys that start with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,15 +75,15 @@ impl NamespaceConfig {
         self.divided_quota_bytes().is_some() && self.eviction_policy_at_quota() == EvictionPolicy::NoEviction
     }
 
-    /// Whether several shards may be offered the same free bytes, because eviction can undo an excess.
-    fn has_overlapping_shares(&self) -> bool {
-        self.eviction_policy_at_quota().evicts_all_keys()
+    /// Whether each shard has a second share, for *pinned* keys: those that the policy may not evict, because they are
+    /// ephemeral or lack a TTL. Nothing undoes an excess of those, so these shares add up to the quota, and are lent.
+    pub fn divides_pinned_keys(&self) -> bool {
+        self.divided_quota_bytes().is_some() && self.eviction_policy_at_quota() != EvictionPolicy::NoEviction
     }
 
-    /// Whether each shard has a second share, for ephemeral keys. No eviction undoes an excess of those, so these
-    /// shares add up to the quota, and are lent.
-    pub fn divides_ephemeral_keys(&self) -> bool {
-        self.divided_quota_bytes().is_some() && self.has_overlapping_shares()
+    /// Whether a shard may borrow for a write that leaves a key without a TTL, once it has a share for pinned keys.
+    pub fn lends_to_keys_without_ttl(&self) -> bool {
+        self.divides_pinned_keys() && !self.eviction_policy_at_quota().evicts_all_keys()
     }
 
     fn overlaps(&self, other: &Self) -> bool {
@@ -146,49 +146,49 @@ impl NamespaceTable {
         for (index, namespace) in table.list.iter_mut().enumerate().filter(|(_, it)| !it.has_hash_tag()) {
             namespace.quota_bytes = namespace.quota_bytes.map(|quota| share(index, quota));
         }
-        for (index, bytes) in (self.list.len()..).zip(&mut table.ephemeral_shares) {
+        for (index, bytes) in (self.list.len()..).zip(&mut table.pinned_shares) {
             *bytes = self.share_bytes(index).map_or(0, |quota| share(index, quota));
         }
         table
     }
 
-    /// Returns the table with shares for ephemeral keys, if it needs any. New ones allow what the other shares do.
-    pub fn with_ephemeral_shares(&self) -> Self {
+    /// Returns the table with shares for pinned keys, if it needs any. New ones allow what the other shares do.
+    pub fn with_pinned_shares(&self) -> Self {
         let mut table = self.clone();
-        if !self.has_ephemeral_shares() && self.list.iter().any(NamespaceConfig::divides_ephemeral_keys) {
-            let bytes = |it: &NamespaceConfig| it.quota_bytes.filter(|_| it.divides_ephemeral_keys()).unwrap_or(0);
-            table.ephemeral_shares = self.list.iter().map(bytes).collect();
+        if !self.has_pinned_shares() && self.list.iter().any(NamespaceConfig::divides_pinned_keys) {
+            let bytes = |it: &NamespaceConfig| it.quota_bytes.filter(|_| it.divides_pinned_keys()).unwrap_or(0);
+            table.pinned_shares = self.list.iter().map(bytes).collect();
         }
         table
     }
 
-    pub(crate) fn without_ephemeral_shares(&self) -> Self {
-        Self { ephemeral_shares: Vec::new(), ..self.clone() }
+    pub(crate) fn without_pinned_shares(&self) -> Self {
+        Self { pinned_shares: Vec::new(), ..self.clone() }
     }
 
-    pub fn has_ephemeral_shares(&self) -> bool {
-        !self.ephemeral_shares.is_empty()
+    pub fn has_pinned_shares(&self) -> bool {
+        !self.pinned_shares.is_empty()
     }
 
     /// Returns how many indexes of shares there are. The first are those of the namespaces, and the shares for
-    /// ephemeral keys follow in the same order.
+    /// pinned keys follow in the same order.
     pub fn share_count(&self) -> usize {
-        self.list.len() + self.ephemeral_shares.len()
+        self.list.len() + self.pinned_shares.len()
     }
 
     pub fn namespace_of_share(&self, index: usize) -> &NamespaceConfig {
         &self.list[index % self.list.len()]
     }
 
-    /// Returns the index of the share for ephemeral keys, if the namespace at `index` has one.
-    pub fn ephemeral_share_index(&self, index: usize) -> Option<usize> {
+    /// Returns the index of the share for pinned keys, if the namespace at `index` has one.
+    pub fn pinned_share_index(&self, index: usize) -> Option<usize> {
         Some(self.list.len() + index).filter(|it| self.share_bytes(*it).is_some())
     }
 
     /// Returns the bytes of the share at `index`, which in the cluster's table are the whole quota.
     pub fn share_bytes(&self, index: usize) -> Option<u64> {
         let Some(at) = index.checked_sub(self.list.len()) else { return self.list[index].quota_bytes };
-        self.ephemeral_shares.get(at).copied().filter(|_| self.list[at].divides_ephemeral_keys())
+        self.pinned_shares.get(at).copied().filter(|_| self.list[at].divides_pinned_keys())
     }
 
     /// Whether a shard may borrow for the share at `index`.
@@ -196,9 +196,11 @@ impl NamespaceTable {
         self.list.get(index).map_or_else(|| self.share_bytes(index).is_some(), NamespaceConfig::lends)
     }
 
-    /// Whether the shards' shares at `index` may add up to more than the quota.
+    /// Whether the shards' shares at `index` may add up to more than the quota, because eviction can undo an excess.
     pub fn share_overlaps(&self, index: usize) -> bool {
-        self.list.get(index).is_some_and(NamespaceConfig::has_overlapping_shares)
+        self.list.get(index).is_some_and(|it| {
+            it.eviction_policy_at_quota().evicts_all_keys() || self.pinned_share_index(index).is_some()
+        })
     }
 
     pub fn fraction_of_quota(bytes: u64, part: u64, whole: u64) -> u64 {
@@ -275,8 +277,8 @@ impl fmt::Display for NamespaceViolation {
 impl Encode for NamespaceTable {
     fn put(&self, out: &mut impl ByteSink) {
         self.version.put(out);
-        if self.has_ephemeral_shares() {
-            (EPHEMERAL_SHARES_MARK, &self.ephemeral_shares).put(out);
+        if self.has_pinned_shares() {
+            (PINNED_SHARES_MARK, &self.pinned_shares).put(out);
         }
         self.list.put(out);
     }
@@ -285,16 +287,16 @@ impl Encode for NamespaceTable {
 impl Decode for NamespaceTable {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let version: u64 = input.read()?;
-        let is_marked = input.remaining_bytes().starts_with(&EPHEMERAL_SHARES_MARK.to_be_bytes());
-        let ephemeral_shares = if is_marked { input.read::<(u16, Vec<u64>)>()?.1 } else { Vec::new() };
+        let is_marked = input.remaining_bytes().starts_with(&PINNED_SHARES_MARK.to_be_bytes());
+        let pinned_shares = if is_marked { input.read::<(u16, Vec<u64>)>()?.1 } else { Vec::new() };
         let list: Vec<NamespaceConfig> = input.read()?;
-        if is_marked && ephemeral_shares.len() != list.len() {
-            return Err(DecodeError::OutOfBounds { what: "list of shares for ephemeral keys" });
+        if is_marked && pinned_shares.len() != list.len() {
+            return Err(DecodeError::OutOfBounds { what: "list of shares for pinned keys" });
         }
         if NAMESPACES_MAX < list.len() || !list.is_sorted_by(|a, b| a.prefix < b.prefix && !a.overlaps(b)) {
             return Err(DecodeError::OutOfBounds { what: "list of namespaces" });
         }
-        Ok(Self { version, list, ephemeral_shares })
+        Ok(Self { version, list, pinned_shares })
     }
 }
 
@@ -341,12 +343,12 @@ mod tests {
         let all = NamespaceTable {
             version: 2,
             list: vec![NamespaceConfig { policy, default_ttl, ..test_namespace("n", "p") }],
-            ephemeral_shares: Vec::new(),
+            pinned_shares: Vec::new(),
         };
         let mut out = BytesMut::new();
         all.put(&mut out);
         assert_eq!(out, golden[..]);
-        let of_shard = all.with_ephemeral_shares().with_quotas(|index, bytes| bytes - index as u64);
+        let of_shard = all.with_pinned_shares().with_quotas(|index, bytes| bytes - index as u64);
         let marked = [&golden[..8], &b"\xff\xff\0\x01\0\0\0\0\0\0\0\x07"[..], &golden[8..]].concat();
         assert_eq!(of_shard.to_bytes(), marked);
         assert_eq!(NamespaceTable::get(&mut &marked[..]), Ok(of_shard));

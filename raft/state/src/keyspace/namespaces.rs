@@ -70,7 +70,8 @@ impl ShardNamespaces {
     /// Returns the bytes that count against the [share](NamespaceTable::share_count) at `index`.
     pub(super) fn share_usage_bytes(&self, index: usize) -> u64 {
         let Some(at) = index.checked_sub(self.settings.list().len()) else { return self.usage(index).bytes };
-        self.usage(at).bytes - self.usage(at).in_scope(EvictableKeyClass::All).bytes
+        let scope = self.settings.list()[at].eviction_policy_at_quota().scope();
+        self.usage(at).bytes - self.usage(at).in_scope(scope).bytes
     }
 
     pub fn eviction_states(&self) -> &[NamespaceEvictionState] {

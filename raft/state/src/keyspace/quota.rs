@@ -24,8 +24,8 @@ struct NamespaceDelta<'a> {
     written: KeyTotals,
     /// What was removed and what was written, without the charge for deadlines: a full namespace takes `EXPIRE`.
     bare: [KeyTotals; 2],
-    /// The written bytes that a session is about to own, without and with the charge for deadlines.
-    owned_bytes: [u64; 2],
+    /// The written bytes that the policy may not evict, without and with the charge for deadlines.
+    kept_bytes: [u64; 2],
 }
 
 impl Keyspace {
@@ -92,34 +92,37 @@ impl Keyspace {
                 stored.map(|it| StoredTotals::for_key_charged(it, charge(it))).unwrap_or_default().under(self.release)
             };
             delta.written = delta.written + totals(after, Charge::of);
-            let owned = after.filter(|it| self.is_about_to_be_owned(it));
-            if owned.is_some() {
-                delta.owned_bytes[0] += totals(owned, Charge::without_deadline).bytes;
-                delta.owned_bytes[1] += totals(owned, Charge::of).bytes;
+            let scope = settings.list()[index].eviction_policy_at_quota().scope();
+            let is_kept = |it: &StoredKeyValue| !it.is_in_scope(scope) || self.is_about_to_be_owned(it);
+            let kept = after.filter(|it| settings.pinned_share_index(index).is_some() && is_kept(it));
+            if kept.is_some() {
+                delta.kept_bytes[0] += totals(kept, Charge::without_deadline).bytes;
+                delta.kept_bytes[1] += totals(kept, Charge::of).bytes;
             }
             for (sum, stored) in delta.bare.iter_mut().zip([before, after]) {
                 *sum = *sum + totals(stored, Charge::without_deadline);
             }
         }
         deltas.into_iter().find_map(|(index, delta)| {
-            let NamespaceDelta { key, written, bare: [before, after], owned_bytes: [bare_owned, owned] } = delta;
+            let NamespaceDelta { key, written, bare: [before, after], kept_bytes: [bare_kept, kept] } = delta;
             let (namespace, usage) = (&settings.list()[index], self.namespaces.usage(index));
             let quota = namespace.quota_bytes?;
             let scope = namespace.eviction_policy_at_quota().scope();
             let pinned = |usage: KeyTotals| usage.bytes - usage.in_scope(scope).bytes;
-            let ephemeral_share = settings.ephemeral_share_index(index).and_then(|it| settings.share_bytes(it));
-            let (quota, grows, added_bytes, lends) = match ephemeral_share.filter(|_| 0 < owned) {
+            let pinned_share = settings.pinned_share_index(index).and_then(|it| settings.share_bytes(it));
+            let (quota, grows, added_bytes, lends) = match pinned_share.filter(|_| 0 < kept) {
                 // Other keys are evicted to make room for these, in any shard.
-                Some(share) => (share, pinned(before) < bare_owned, owned, true),
+                Some(share) => (share, pinned(before) < bare_kept, kept, true),
                 None => {
                     let grows = before.bytes < after.bytes || pinned(before) < pinned(after);
-                    // A loan for ephemeral keys raises the other share only with the next pass.
-                    (quota.max(ephemeral_share.unwrap_or(0)), grows, written.bytes, namespace.lends())
+                    // A loan for pinned keys raises the other share only with the next pass.
+                    (quota.max(pinned_share.unwrap_or(0)), grows, written.bytes, namespace.lends())
                 }
             };
             let share_bytes = pinned(usage - written) + added_bytes;
             (grows && quota < share_bytes).then(|| {
-                let may_borrow = lends && self.release.has(Feature::QuotaNeeds);
+                // Only batches tell a shard the release, but shares for pinned keys imply it.
+                let may_borrow = lends && (self.release.has(Feature::QuotaNeeds) || settings.has_pinned_shares());
                 let need = may_borrow.then(|| QuotaNeed { slot: Slot::for_key_bytes(key), share_bytes });
                 NamespaceViolation { need, ..violation(index, NamespaceLimit::Quota, quota) }
             })

@@ -413,14 +413,14 @@ fn node_groups_change_only_by_version_and_are_in_snapshots_but_not_in_backups() 
 }
 
 #[test]
-fn shares_for_ephemeral_keys_are_in_snapshots_but_not_in_backups() {
+fn shares_for_pinned_keys_are_in_snapshots_but_not_in_backups() {
     use steadfast_state::entry::eviction::EvictionPolicy::AllKeysLru;
     use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
 
     let (mut table, name) = (NamespaceTable::default(), "n".into());
     table.set(NamespaceConfig { name, quota_bytes: Some(8), policy: Some(AllKeysLru), ..Default::default() }).unwrap();
     table.version = 1;
-    let shares = table.with_ephemeral_shares();
+    let shares = table.with_pinned_shares();
     let commands = vec![LogCommand::Meta(MetaCommand::Namespaces(shares.clone().into()))];
     let mut state = ShardStateMachine::default();
     state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });

@@ -10,6 +10,7 @@ use steadfast_client::api::namespace::NamespaceView;
 use steadfast_client::api::routing::Shard;
 use steadfast_client::api::units::format_size;
 use steadfast_client::{Client, ClientError};
+use steadfast_codec::Feature;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_state::entry::call::RedisCall;
@@ -29,6 +30,8 @@ pub(super) struct Budgets {
     pub(super) has_unknown_shares: bool,
     /// Whether the keys that are replaced or deleted count as making no room, since their sizes are not told.
     pub(super) has_unknown_sizes: bool,
+    /// Whether the cluster is known to divide a quota by slots under a `volatile-*` policy, as before release 0.6.
+    divides_by_slots: bool,
 }
 
 /// The memory of a node, or a shard's share of a namespace's quota.
@@ -80,7 +83,8 @@ impl Budgets {
             let used_bytes = sum(own.filter_map(slot_in).flat_map(all_keys).collect()).await?;
             budgets.push(Budget::of_node(node, shards, evicts, bytes_max, used_bytes));
         }
-        let mut all = Self { budgets, ..Self::default() };
+        let divides_by_slots = !cluster.has_feature(Feature::PinnedShares).await?;
+        let mut all = Self { budgets, divides_by_slots, ..Self::default() };
         for (name, namespace) in client.namespaces().await?.namespaces {
             let its_keys = |slot| RedisCall::bytes_of_prefix(slot, Database::ZERO, prefix_of(&namespace));
             let calls = shards.iter().filter_map(slot_in).filter(|_| namespace.quota_bytes.is_some()).map(its_keys);
@@ -134,12 +138,13 @@ impl Budgets {
         };
         // A shard evicts at its share, and the room that the restore makes in other shards comes too late for that.
         let free_bytes = quota_bytes.saturating_sub(all_bytes);
+        let follows_use = policy.starts_with("allkeys") || used.is_some() && !self.divides_by_slots;
         for (index, shard) in shards.into_iter().enumerate() {
             let slot_count = shard.slots.iter().map(|(first, last)| (*first..=*last).len() as u64).sum();
             let by_slots = NamespaceTable::fraction_of_quota(quota_bytes, slot_count, Slot::COUNT.into());
             // What is unknown counts as nothing, so that no restore that fits is refused.
             let used_bytes = used.map_or(0, |used| used[index]);
-            let share = if policy.starts_with("allkeys") { used_bytes + free_bytes } else { by_slots };
+            let share = if follows_use { used_bytes + free_bytes } else { by_slots };
             let scope = scope_of(shard.slots.clone());
             self.budgets.push(Budget::new(format!("{name} in s{}", shard.id), scope, share, used_bytes));
         }

@@ -82,8 +82,8 @@ impl ClusterMap {
             self.eviction.put(out);
         }
         if 6 <= content {
-            // Earlier releases read backups, and know no shares for ephemeral keys.
-            let earlier = (content < 11).then(|| self.namespaces.without_ephemeral_shares());
+            // Earlier releases read backups, and know no shares for pinned keys.
+            let earlier = (content < 11).then(|| self.namespaces.without_pinned_shares());
             (&self.users, &self.libraries, earlier.as_ref().unwrap_or(&*self.namespaces)).put(out);
         }
         if 9 <= content {
@@ -111,7 +111,7 @@ impl ClusterMap {
             || 0 < self.notify_flags.version
             || !self.jobs.by_id().is_empty()
             || self.recovered_from.is_some()
-            || self.namespaces.has_ephemeral_shares()
+            || self.namespaces.has_pinned_shares()
             || !self.flushed_slots.is_empty()
     }
 
