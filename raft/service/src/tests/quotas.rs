@@ -6,7 +6,7 @@ use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::eviction::EvictionPolicy::{self, AllKeysLru, NoEviction, VolatileLru};
 
-use super::cross_shard::{call, leader_of, parse, shard_of};
+use super::cross_shard::{bootstrap, call, leader_of, parse, shard_of};
 use super::namespaces::{set_namespace, test_namespace};
 use super::reshards::{bootstrap_shards, split_and_merge};
 use super::sessions::{deadline, open, run};
@@ -322,16 +322,54 @@ fn the_text_of_a_refusal_names_no_share() {
     });
 }
 
-// See Known faults.
 #[test]
-#[should_panic(expected = "a write may use the room that it frees")]
-fn known_fault_room_that_a_write_frees_counts_in_no_other_shard() {
-    with_hosts(3, |hosts, _| async move {
-        bootstrap_with_quota(&hosts, 3, NoEviction).await;
-        let value = "x".repeat(40 * KEY_BYTES);
-        assert_eq!(call(&hosts[0], &["SET", "job{a}", &value]).await, Ok(RedisReply::Done));
-        let reply = call(&hosts[0], &["RENAME", "job{a}", "job{b}"]).await;
-        assert_eq!(reply, Ok(RedisReply::Done), "a write may use the room that it frees");
+fn room_that_a_write_frees_counts_once_in_its_other_shards() {
+    for policy in [NoEviction, VolatileLru] {
+        with_hosts(3, |hosts, _| async move {
+            bootstrap_with_quota(&hosts, 3, policy).await;
+            let [large, larger, too_large] = [40, 58, KEYS_MAX].map(|size| "x".repeat(size * KEY_BYTES));
+            let script = "return redis.call('SET', KEYS[2], redis.call('GETDEL', KEYS[1]))";
+            let steps: [(&[&str], bool); 10] = [
+                (&["SET", "job{a}", &large], true),
+                (&["RENAME", "job{a}", "job{b}"], true),
+                (&["SET", "job{a}", &large], false),
+                // The shards run their parts in the same order, so one of these adds before it frees.
+                (&["MSET", "job{a}", &large, "job{b}", "v"], true),
+                (&["MSET", "job{a}", "v", "job{b}", &large], true),
+                // This also needs the room of a shard that it does not write to.
+                (&["MSET", "job{a}", &larger, "job{b}", "v"], true),
+                (&["MSET", "job{a}", "v", "job{b}", &too_large], false),
+                (&["COPY", "job{a}", "job{c}"], false),
+                (&["EVAL", script, "2", "job{a}", "job{c}"], true),
+                (&["SET", "job{a}", &large], false),
+            ];
+            for (step, (words, fits)) in steps.into_iter().enumerate() {
+                let reply = call(&hosts[1], words).await.unwrap();
+                assert_eq!(reply.failure().is_none(), fits, "{policy}, step {step}: {:?}", reply.failure());
+                // Snapshots and surveys read the shares from the map.
+                for replica in hosts.iter().flat_map(|host| host.node.inner.replicas.all()) {
+                    let applied = replica.read_applied_state();
+                    assert_eq!(**applied.state.cluster_map().namespaces(), *applied.state.namespaces().settings());
+                }
+            }
+            assert_eq!(call(&hosts[0], &["STRLEN", "job{c}"]).await, Ok(RedisReply::from_count(larger.len())));
+        });
+    }
+}
+
+#[test]
+fn a_full_namespace_moves_its_keys_between_shards_and_takes_no_more() {
+    // The coordinator lacks replicas of some shards, and small requests try a direct commit first.
+    with_hosts(5, |hosts, _| async move {
+        bootstrap(&hosts).await;
+        set_namespace(&hosts[0], test_namespace("job", Some((KEYS_MAX * KEY_BYTES) as u64), NoEviction)).await;
+        assert_eq!(fill(&hosts[0], "a", KEYS_MAX).await, KEYS_MAX);
+        for (number, tag) in ["b", "c", "d", "g"].into_iter().cycle().take(12).enumerate() {
+            let [(from, _), (to, _)] = ["a", tag].map(|tag| key_and_value(tag, number));
+            assert_eq!(call(&hosts[number % 5], &["RENAME", &from, &to]).await, Ok(RedisReply::Done));
+            assert_eq!(fill(&hosts[0], "a", 1).await, 0, "the room has gone with the key");
+        }
+        assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX);
     });
 }
 
