@@ -177,6 +177,8 @@ features! {
         QuotaNeeds,
         /// A shard has a share of its own for the keys that a namespace's policy may not evict.
         PinnedShares,
+        /// A commit across shards moves shares of quotas between its shards.
+        PooledShares,
         /// A follower's memory budget names the size of its replica.
         SizedMemoryBudgets,
         /// A key is charged what it takes, and ages only as other keys' counts rise.

@@ -129,6 +129,7 @@ impl Coordinator<'_> {
         let Some(hold_time) = batch.iter().map(|it| it.plan.hold_time.min(HOLD_TIME_MAX)).max() else { return };
         let mut executor = BatchExecutor::new(router, term, hold_time, started + hold_time + self.entry_timeout());
         executor.options.may_look_ahead = true;
+        executor.may_move_shares = batch.iter().all(|it| it.plan.may_move_shares);
         let Some(ExecutedBatch { results, shards }) =
             executor.execute(&meta, batch.iter().map(|it| Arc::clone(&it.request)).collect()).await
         else {
@@ -159,7 +160,7 @@ impl Coordinator<'_> {
         queue.stats.aborts.inc_by(outcome.is_err().into());
         queue.pacer.expect_writes_after_replies(batch.len(), started.elapsed());
         // A hold may have lapsed while the batch ran, or on the way to its leader.
-        let plan = RetryPlan { runs_alone: false, hold_time: 3 * held_for };
+        let plan = RetryPlan { runs_alone: false, hold_time: 3 * held_for, may_move_shares: false };
         let was_alone = batch.len() == 1;
         for (request, executed) in batch.into_iter().zip(results) {
             drop(request.outcome.send(attempt_outcome(executed, outcome.as_ref().err(), plan, was_alone)));
@@ -204,7 +205,9 @@ impl Coordinator<'_> {
             executor.release().await;
             return Err(CommitFailure::Aborted);
         }
+        // The reply ends a request's turn to move shares, and the next survey must find them moved.
         let may_reply_first = executor.options.release.has(Feature::RepliesAtDecision)
+            && !executor.may_move_shares
             && parts.iter().all(|(_, part)| part.growth_bytes.unsigned_abs() <= UNAWAITED_GROWTH_BYTES_MAX);
         let growths = growth_of_nodes(self.router.ctx.routing_table().cluster_map().shards(), &parts);
         let votes = parts.into_iter().zip(growths).map(|((shard, part), growth_bytes)| {

@@ -48,6 +48,8 @@ pub(super) struct BatchExecutor<'a> {
     deadline: Instant,
     /// Set if the batch is the trial of a slow script.
     pub(super) trial: Option<TrialControl>,
+    /// Whether the batch has the turn to move shares of quotas.
+    pub(super) may_move_shares: bool,
     pub(super) held: BTreeMap<ShardId, HoldGrant>,
     /// When each grant arrived. Its hold had begun by then.
     granted_at: BTreeMap<ShardId, Instant>,
@@ -132,6 +134,7 @@ impl<'a> BatchExecutor<'a> {
             began: Instant::now(),
             deadline,
             trial: None,
+            may_move_shares: false,
             held: BTreeMap::new(),
             granted_at: BTreeMap::new(),
         }
@@ -183,10 +186,13 @@ impl<'a> BatchExecutor<'a> {
         let growth_max = replicas.trial_growth_max();
         let cursors = ShardScanCursors::new(Arc::clone(&replicas.cursors), table.cluster_map().cluster(), &shards);
         let (release, now) = (self.options.release, meta.time().current_log_time()?);
+        let namespaces = Arc::clone(table.cluster_map().namespaces());
+        // A trial is never committed.
+        let may_move_shares = self.may_move_shares || trial.is_some();
         let mut job = Job::start(ctx.io.disk.io_thread_mode(), move |caller| {
             let client = Box::new(WorkerClient { table, opened, caller });
             let shards = CrossShardKeyspace::new(client, cursors.into(), release, now).with_growth_max(growth_max);
-            run_requests(shards, &requests, &runner, trial.as_ref())
+            run_requests(shards.with_quotas(namespaces, may_move_shares), &requests, &runner, trial.as_ref())
         });
         loop {
             let answer = match job.next_event().await? {

@@ -78,6 +78,8 @@ pub(super) struct RetryPlan {
     pub(super) runs_alone: bool,
     /// How long the request needs its shards to pause their writes.
     pub(super) hold_time: Duration,
+    /// Whether the attempt has the turn to move shares of quotas. It then runs alone.
+    pub(super) may_move_shares: bool,
 }
 
 /// What became of one attempt of a request across shards in the coordinator's batch.

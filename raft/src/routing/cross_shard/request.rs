@@ -119,7 +119,7 @@ impl RequestRouter {
     ) -> AttemptResult<ShardResponse<WriteResult>> {
         let hold_time = HOLD_TIME_MIN + Duration::from_millis((request.encoded_len() / BYTES_PER_HOLD_MS) as u64);
         let (started, flush) = (Instant::now(), origin.scheduled_flush.as_ref());
-        let mut plan = RetryPlan { runs_alone: flush.is_some(), hold_time };
+        let mut plan = RetryPlan { runs_alone: flush.is_some(), hold_time, may_move_shares: false };
         let mut attempt = Arc::new(request.clone().with_script_time(ScriptTimeLimit::Brief));
         loop {
             // The shards would refuse to prepare, but could not say why.
@@ -142,6 +142,9 @@ impl RequestRouter {
                     plan.hold_time = plan.hold_time.max(more.hold_time);
                 }
                 AttemptOutcome::Interrupted(Interruption::Following) => return Err(FOLLOWING.into()),
+                AttemptOutcome::Interrupted(Interruption::MovesShares) => {
+                    plan = RetryPlan { runs_alone: true, may_move_shares: true, ..plan };
+                }
                 AttemptOutcome::Interrupted(Interruption::WorkspaceLost) => plan.runs_alone = true,
                 AttemptOutcome::Interrupted(Interruption::Unavailable(shard)) => {
                     if flush.is_some_and(|it| !it.waits_for_shards) {
@@ -159,7 +162,7 @@ impl RequestRouter {
                     let have_all_failed = matches!(&script_time, ScriptTimeLimit::AfterTrial(failed) if failed.len() == request.commands.len());
                     let hold_time = plan.hold_time + if have_all_failed { Duration::ZERO } else { 2 * took };
                     attempt = Arc::new(request.clone().with_script_time(script_time));
-                    plan = RetryPlan { runs_alone: true, hold_time };
+                    plan = RetryPlan { runs_alone: true, hold_time, ..plan };
                 }
             }
         }
@@ -180,6 +183,11 @@ impl RequestRouter {
         plan: RetryPlan,
         deadline: Instant,
     ) -> AttemptResult<AttemptOutcome> {
+        let _turn = if plan.may_move_shares {
+            Some(self.take_quota_turn(deadline).await.ok_or_else(|| overloaded_error(InflightLimitKind::Commits))?)
+        } else {
+            None
+        };
         let (started, withdrawal, (sender, outcome)) =
             (Instant::now(), ProposalWithdrawalFlag::default(), oneshot::channel());
         let queued = QueuedRequest { request, origin, plan, withdrawal: withdrawal.clone(), outcome: sender };
@@ -276,7 +284,9 @@ impl RequestRouter {
             run.release().await;
             let result = match result {
                 Some(Ok(result)) => Some(result),
-                Some(Err(CrossShardError::OverLimit(_))) => None,
+                Some(Err(CrossShardError::OverLimit(_) | CrossShardError::Interrupted(Interruption::MovesShares))) => {
+                    None
+                }
                 Some(Err(CrossShardError::Interrupted(Interruption::SlowScript))) => {
                     Some(WriteResult::Undone(NEEDS_FULL_RUN))
                 }

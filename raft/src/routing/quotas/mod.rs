@@ -22,6 +22,7 @@ use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::NamespaceTable;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::mutant::Mutant;
+use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::division::{Holding, sum};
@@ -111,6 +112,13 @@ impl RequestRouter {
                 }
             }
         })
+    }
+
+    /// Keeps passes and loans from moving shares while a commit across shards does. `None`: the time is up.
+    pub(super) async fn take_quota_turn(&self, deadline: Instant) -> Option<MutexGuard<'_, QuotaTurn>> {
+        let mut turn = timeout_at(deadline, self.quota_turn.lock()).await.ok()?;
+        turn.survey = None;
+        Some(turn)
     }
 
     /// `None`: this node does not lead `meta`, the shards have changed meanwhile, or the time is up.

@@ -59,6 +59,10 @@ impl ShardNamespaces {
         &self.settings
     }
 
+    pub(crate) fn shared_settings(&self) -> Arc<NamespaceTable> {
+        Arc::clone(&self.settings)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty()
     }
@@ -227,6 +231,16 @@ impl Keyspace {
             segments.push(total - before);
         }
         self.namespaces = ShardNamespaces { settings, segments, release: self.release, eviction_states };
+    }
+
+    /// Adds `bytes` to the shares at their indexes, unless an edit has replaced that `version` of the namespaces. The
+    /// shard counts a mutation either way, so that a commit logs this and replays it alike.
+    pub(crate) fn move_shares(&mut self, version: u64, bytes: &[i64]) {
+        if self.namespaces.settings.version == version {
+            let moved = |index: usize, share: u64| share.saturating_add_signed(bytes.get(index).copied().unwrap_or(0));
+            self.namespaces.settings = Arc::new(self.namespaces.settings.with_quotas(moved));
+        }
+        self.applied.0 += 1;
     }
 
     /// Restores the eviction state of each namespace from a snapshot.

@@ -5,11 +5,13 @@
 //! takes such a clone.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use steadfast_codec::types::{Key, Revision};
 
 use super::removals::RemovedKeyTable;
 use super::{AppliedKeyChanges, Keyspace};
+use crate::entry::namespace::NamespaceTable;
 use crate::idempotency::IdempotencyTable;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::sessions::SessionTable;
@@ -20,7 +22,7 @@ pub struct UndoLog {
     pub(super) stored: BTreeMap<Box<[u8]>, Option<StoredKeyValue>>,
     /// The keyspace before the first flush. `stored` then has only what was written before that.
     unflushed: Option<Box<Keyspace>>,
-    tables: Option<Box<(SessionTable, IdempotencyTable)>>,
+    tables: Option<Box<(SessionTable, IdempotencyTable, Arc<NamespaceTable>)>>,
     applied: Revision,
     removals: RemovedKeyTable,
     /// `None`: the shard had none.
@@ -52,10 +54,16 @@ impl UndoLog {
         }
     }
 
-    /// Saves the shard's tables of sessions and of idempotency records.
+    /// Saves the shard's tables of sessions and of idempotency records, and its shares of quotas.
     pub(crate) fn save_tables(&mut self, keyspace: &Keyspace) {
         if self.unflushed.is_none() {
-            self.tables.get_or_insert_with(|| (keyspace.sessions.clone(), keyspace.idempotency.clone()).into());
+            self.tables.get_or_insert_with(|| {
+                Box::new((
+                    keyspace.sessions.clone(),
+                    keyspace.idempotency.clone(),
+                    keyspace.namespaces.shared_settings(),
+                ))
+            });
         }
     }
 
@@ -131,7 +139,7 @@ impl Keyspace {
             *self = *unflushed;
         }
         if let Some(tables) = undo.tables {
-            (self.sessions, self.idempotency) = *tables;
+            (self.sessions, self.idempotency, self.namespaces.settings) = *tables;
         }
         if let Some(checkpoints) = undo.checkpoints {
             self.checkpoints = *checkpoints;

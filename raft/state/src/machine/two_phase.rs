@@ -16,6 +16,7 @@ use steadfast_codec::{ByteSource, layout};
 
 use super::ShardStateMachine;
 use crate::commands::cross_shard::workspace::PartWrite;
+use crate::entry::meta::MetaCommand;
 use crate::entry::two_phase::{CommitId, PartHeader, TwoPhaseStep};
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::keyspace::AppliedKeyChanges;
@@ -138,6 +139,7 @@ impl ShardStateMachine {
         let pieces = std::mem::take(&mut self.two_phase.writes);
         if let Some(part) = self.keyspace.prepared_part().filter(|_| is_committed).cloned() {
             let mut writes = if let [only] = &pieces[..] { only.clone() } else { pieces.concat().into() };
+            let shares_before = self.keyspace.namespaces().shared_settings();
             let revision = self.keyspace.replay((part.release, part.time, part.revision_before), |keyspace| {
                 while !writes.is_empty() {
                     let write: PartWrite = writes.read().expect("a committed part is whole");
@@ -145,6 +147,11 @@ impl ShardStateMachine {
                 }
             });
             assert_eq!(part.revision_after, revision, "a part ran on another state");
+            // Snapshots and surveys read the shares from the map.
+            let (shares, now) = (self.keyspace.namespaces().shared_settings(), self.now());
+            if shares != shares_before {
+                Arc::make_mut(&mut self.meta).apply(&MetaCommand::QuotaShares(shares), now);
+            }
         }
         self.keyspace.unlock();
     }

@@ -14,17 +14,17 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use smallvec::SmallVec;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, ShardId, Slot};
-use steadfast_codec::{Decode, Encode, limits};
+use steadfast_codec::{Decode, Encode, Feature, limits};
 
 use super::mirror::Mirrors;
 use super::workspace::{
-    ExpiringValue, KeyOwnership, KeyPage, KeyRange, PartWrite, PartWriteResult, ShardTotals, Workspace, WorkspaceReply,
-    WorkspaceRequest, WriteEffect,
+    ExpiringValue, KeyOwnership, KeyPage, KeyRange, PartWrite, PartWriteResult, ShardShares, ShardTotals, Workspace,
+    WorkspaceReply, WorkspaceRequest, WriteEffect,
 };
 use crate::commands::key::cursors::ShardScanCursors;
 use crate::entry::meta::RestoreRefusal;
 use crate::entry::modifiers::Idempotency;
-use crate::entry::namespace::NamespaceViolation;
+use crate::entry::namespace::{NamespaceTable, NamespaceViolation};
 use crate::entry::reply::WriteResult;
 use crate::entry::request::WriteRequest;
 use crate::entry::session::{EphemeralKey, SessionError, SessionId};
@@ -72,6 +72,8 @@ pub struct WorkspaceHandle {
 /// Why a request across shards could not run to its end. Later variants are worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interruption {
+    /// The request fits its quotas only if it moves shares, which this batch may not do.
+    MovesShares,
     /// The request has a script that needs more than a brief run.
     SlowScript,
     /// The request needs this shard, which granted no hold.
@@ -147,6 +149,9 @@ pub struct CrossShardKeyspace {
     pub(super) mirrors: Option<Mirrors>,
     /// Whether the running request is one of the source that the cluster follows.
     pub(super) is_replay: bool,
+    /// The cluster's namespaces, if requests may [pool](super::pooling) the shares of their quotas.
+    pub(super) quotas: Option<Arc<NamespaceTable>>,
+    pub(super) may_move_shares: bool,
 }
 
 /// A state to which a batch can roll back. Once it is dropped, the workspaces need not keep that state.
@@ -222,6 +227,8 @@ impl CrossShardKeyspace {
             copied_lookups: BTreeMap::new(),
             mirrors: None,
             is_replay: false,
+            quotas: None,
+            may_move_shares: false,
         }
     }
 
@@ -229,6 +236,15 @@ impl CrossShardKeyspace {
     #[must_use]
     pub fn with_growth_max(self, growth_max: u64) -> Self {
         Self { room_bytes: growth_max.try_into().unwrap_or(i64::MAX), ..self }
+    }
+
+    /// Lets a request use in one shard the room that it frees in another. `namespaces` are the cluster's.
+    /// `may_move_shares`: nobody else moves shares until the batch has ended, or it is never committed.
+    #[must_use]
+    pub fn with_quotas(self, namespaces: Arc<NamespaceTable>, may_move_shares: bool) -> Self {
+        let has_shares = self.release.has(Feature::PooledShares)
+            && namespaces.list().iter().any(|it| it.divided_quota_bytes().is_some());
+        Self { quotas: has_shares.then_some(namespaces), may_move_shares, ..self }
     }
 
     /// Returns how much a request may copy between shards: what memory has room for, and always two values.
@@ -367,8 +383,8 @@ impl CrossShardKeyspace {
                 | PartWrite::HandOver { key, .. } => {
                     slots.insert_key(key.as_bytes());
                 }
-                // The record's slot was noted when the record was looked for.
-                PartWrite::Record(_) => {}
+                // The record's slot was noted when the record was looked for, and shares have none.
+                PartWrite::Record(_) | PartWrite::MoveShares { .. } => {}
                 PartWrite::Owned { .. } => unreachable!("writes get their owner below"),
             }
         }
@@ -448,6 +464,20 @@ impl CrossShardKeyspace {
         } else {
             Err(self.interrupt(Interruption::WorkspaceLost))
         }
+    }
+
+    pub(super) fn shares(&mut self, shard: ShardId) -> Result<ShardShares, Failure> {
+        let reply = self.ask(shard, &WorkspaceRequest::Shares)?;
+        if let WorkspaceReply::Shares(shares) = reply {
+            Ok(shares)
+        } else {
+            Err(self.interrupt(Interruption::WorkspaceLost))
+        }
+    }
+
+    /// Returns the shards that the batch has used so far.
+    pub(super) fn used_shards(&self) -> impl Iterator<Item = ShardId> {
+        self.participants.keys().copied()
     }
 
     /// Returns the accounted bytes of these databases in the workspaces on this node.

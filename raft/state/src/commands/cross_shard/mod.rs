@@ -25,6 +25,7 @@
 //!
 //! ```text
 //!   request    conditions, transactions and lists of calls
+//!   pooling    the shares of quotas, for a request that frees in one shard what it adds in another
 //!   sessions   fences, ephemeral keys and sequential keys
 //!   call       one call: on its shard, split by key, or on gathered copies of its keys
 //!   split      the calls that work key by key
@@ -38,6 +39,7 @@
 mod call;
 pub mod keyspace;
 mod mirror;
+mod pooling;
 mod prediction;
 mod request;
 pub mod sessions;

@@ -34,7 +34,7 @@ impl CrossShardKeyspace {
         };
         let savepoint = self.savepoint();
         self.is_replay = request.modifiers().restore_attempt.is_some();
-        let result = self.run_idempotently(request, run);
+        let result = self.run_pooling_shares(request, |shards| shards.run_idempotently(request, run));
         if result.is_err() || self.interruption.is_some() {
             self.roll_back_to(savepoint);
         }

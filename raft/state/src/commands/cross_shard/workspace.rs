@@ -1,6 +1,8 @@
 //! A participant's workspace, and the messages that it answers. If the coordinator has no replica of the participant,
 //! the workspace stays at the participant's leader, and the messages travel.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, layout, limits};
@@ -13,7 +15,7 @@ use crate::entry::call::RedisReply;
 use crate::entry::codec::AnyWriteResult;
 use crate::entry::meta::RestoreRefusal;
 use crate::entry::modifiers::{Idempotency, IdempotencyError, IdempotencyRecord};
-use crate::entry::namespace::NamespaceViolation;
+use crate::entry::namespace::{NamespaceTable, NamespaceViolation};
 use crate::entry::reply::WriteResult;
 use crate::entry::request::{KeyCommand, WriteRequest};
 use crate::entry::session::{EphemeralKey, SessionId};
@@ -59,6 +61,8 @@ pub(crate) enum PartWrite {
     Owned { session: SessionId, write: Box<Self> },
     /// Marks an ephemeral key that release 0.3 has stored with the session that owns it. Since 0.4.
     HandOver { key: Key, session: SessionId },
+    /// Adds to each share of a quota, by its index in that version of the namespaces. Since 0.6.
+    MoveShares { version: u64, bytes: Vec<i64> },
 }
 
 /// A key's revision, and the session that owns the key if it is ephemeral.
@@ -110,6 +114,8 @@ pub(super) enum WorkspaceRequest {
     },
     /// Asks how many hashes of each database have expiring fields. Since 0.6.
     ExpiringHashes,
+    /// Asks for the shares of quotas, and their use. Since 0.6.
+    Shares,
 }
 
 /// The answer of a shard's private copy to a [`WorkspaceRequest`].
@@ -129,6 +135,15 @@ pub(super) enum WorkspaceReply {
     Refused(IdempotencyError),
     Ownerships(Vec<KeyOwnership>),
     ExpiringHashes(Vec<u64>),
+    Shares(ShardShares),
+}
+
+/// A shard's shares of the quotas.
+#[derive(Debug)]
+pub(super) struct ShardShares {
+    pub(super) table: Arc<NamespaceTable>,
+    /// The bytes that count against each share.
+    pub(super) usage: Vec<u64>,
 }
 
 /// What came of running one [`PartWrite`] on a shard's private copy.
@@ -285,6 +300,10 @@ impl Workspace {
             WorkspaceRequest::Ownerships(keys) => {
                 WorkspaceReply::Ownerships(keys.iter().map(|key| KeyOwnership::of(&self.keyspace, key)).collect())
             }
+            WorkspaceRequest::Shares => {
+                let table = self.keyspace.namespaces().shared_settings();
+                WorkspaceReply::Shares(ShardShares { usage: self.keyspace.quota_usage(&table), table })
+            }
             WorkspaceRequest::FindRecord(request) => {
                 let found = self.keyspace.idempotency.find(request, self.keyspace.now());
                 found.map_or_else(WorkspaceReply::Refused, WorkspaceReply::Record)
@@ -383,6 +402,10 @@ impl PartWrite {
                 keyspace.hand_over(key, *session, changes);
                 return Ok(WriteResult::executed([]));
             }
+            Self::MoveShares { version, bytes } => {
+                keyspace.move_shares(*version, bytes);
+                return Ok(WriteResult::executed([]));
+            }
         };
         let checkpoint = keyspace.savepoint_for_limits(|| vec![key.clone()], changes);
         let mut edit = keyspace.begin_write(changes, CommandContext::with_default_limits(0));
@@ -431,7 +454,7 @@ impl PartWrite {
                 vec![key.clone()]
             }
             Self::Owned { write, .. } => write.written_keys(),
-            Self::Record(_) => Vec::new(),
+            Self::Record(_) | Self::MoveShares { .. } => Vec::new(),
         }
     }
 
@@ -439,7 +462,7 @@ impl PartWrite {
         match self {
             Self::Request(request) => matches!(request.commands[..], [KeyCommand::Session(_)]),
             Self::Store { .. } | Self::DeleteEphemeral(_) | Self::Owned { .. } | Self::HandOver { .. } => false,
-            Self::Record(_) => true,
+            Self::Record(_) | Self::MoveShares { .. } => true,
         }
     }
 
@@ -457,7 +480,11 @@ impl PartWrite {
                 it.len() as u64
             }
             Self::Owned { write, .. } => write.estimate_steps(keyspace),
-            Self::Store { .. } | Self::DeleteEphemeral(_) | Self::Record(_) | Self::HandOver { .. } => 1,
+            Self::Store { .. }
+            | Self::DeleteEphemeral(_)
+            | Self::Record(_)
+            | Self::HandOver { .. }
+            | Self::MoveShares { .. } => 1,
         }
     }
 }
@@ -520,6 +547,7 @@ layout!(enum PartWrite, "write of a part" {
     4 => Record(record),
     5 => Owned { session, write: OwnedWriteCodec },
     6 => HandOver { key, session },
+    7 => MoveShares { version, bytes },
 });
 layout!(struct ExpiringValue { deadline, content: ContentCodec });
 
@@ -535,6 +563,7 @@ layout!(enum WorkspaceRequest, "request to a workspace" {
     9 => SetReplay(is_replay),
     10 => WithOpenSavepoints { open: LIST32, request },
     11 => ExpiringHashes,
+    12 => Shares,
 });
 layout!(enum WorkspaceReply, "reply of a workspace" {
     1 => Ran(outcomes: LIST32),
@@ -548,7 +577,9 @@ layout!(enum WorkspaceReply, "reply of a workspace" {
     9 => Refused(error),
     10 => Ownerships(ownerships: LIST32),
     11 => ExpiringHashes(counts: LIST32),
+    12 => Shares(shares),
 });
+layout!(struct ShardShares { table, usage });
 layout!(struct KeyOwnership { revision, owner });
 layout!(enum PartWriteResult, "outcome" { 1 => Ran { result: AnyWriteResult, effect }, 2 => Failed(why), 3 => OverLimit(violation) });
 layout!(struct WriteEffect { revision, growth_bytes, grown_key_bytes, steps });
@@ -614,6 +645,13 @@ impl CustomFieldCodec<KeyContent> for ContentCodec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// These bytes are on users' disks.
+    #[test]
+    fn a_move_of_shares_has_a_stable_encoding() {
+        let golden = b"\x07\0\0\0\0\0\0\0\x02\0\x01\xff\xff\xff\xff\xff\xff\xff\xfd";
+        assert_eq!(PartWrite::MoveShares { version: 2, bytes: vec![-3] }.to_bytes(), golden[..]);
+    }
 
     #[test]
     fn only_open_savepoints_keep_a_version_of_a_value() {
