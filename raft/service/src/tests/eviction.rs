@@ -206,6 +206,46 @@ fn no_write_is_refused_once_eviction_is_enabled() {
     });
 }
 
+#[test]
+fn first_evictions_spare_the_keys_that_were_read_before_there_was_a_policy() {
+    for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu, EvictionPolicy::AllKeysS3Fifo] {
+        with_hosts(0, move |mut hosts, fabric| async move {
+            for host in 0..3 {
+                hosts.push(start_fresh_host(&fabric, host, memory_limited_options(1)).await);
+            }
+            bootstrap_with_policy(&hosts, EvictionPolicy::NoEviction).await;
+            let value = Bytes::from(vec![7; VALUE_BYTES]);
+            let mut names = Vec::new();
+            while put(&hosts[0], &format!("key {}", names.len()), value.clone(), None).await.is_ok() {
+                names.push(format!("key {}", names.len()));
+            }
+            // All keys were read at some time. Those in use are read by leaders and followers.
+            for name in &names {
+                get_value(&hosts[0], name).await;
+            }
+            sleep(Duration::from_secs(2)).await;
+            for (name, host) in names.iter().step_by(8).zip(hosts.iter().cycle()) {
+                let key = Key::try_from(Bytes::from(name.clone())).expect("the key is short");
+                let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
+                host.node.keys().get(key, stale, Instant::now() + PATIENCE).await.expect("it has a replica");
+            }
+            sleep(Duration::from_secs(2)).await;
+
+            let set = hosts[1].node.settings().set_eviction_policy(policy, Instant::now() + PATIENCE).await;
+            assert!(set.expect("all understand it"));
+            for number in 0..16 {
+                put(&hosts[0], &format!("new {number}"), value.clone(), None).await.expect("room is made");
+            }
+            sleep(Duration::from_secs(2)).await;
+            assert!(0 < hosts[0].node.status().removed_key_counts().evicted);
+            for name in names.iter().step_by(8) {
+                assert!(get_value(&hosts[0], name).await.is_some(), "{policy} has evicted {name}, which is in use");
+            }
+            assert_replicas_equal(&hosts).await;
+        });
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 enum ExpectedKeyState {
     Gone,
