@@ -30,6 +30,9 @@ impl SharedReplicaState {
             self.namespace_hits.add(namespaces.settings(), lookups);
         }
         let is_tracking = self.is_tracking_reads();
+        if !is_tracking && self.capacity.is_half_full() {
+            self.uses.lock().recent.add(uses().map(|it| it.hash), state.key_count());
+        }
         if is_tracking || !namespaces.is_empty() {
             let mut pending = self.uses.lock();
             for lookup in uses() {
@@ -53,7 +56,7 @@ impl SharedReplicaState {
     }
 
     /// Whether eviction needs to know which keys are read.
-    fn is_tracking_reads(&self) -> bool {
+    pub(super) fn is_tracking_reads(&self) -> bool {
         (self.capacity.eviction_limit_if_half_full().is_some() || self.has_remote_budget.load(Relaxed))
             && self.capacity.policy().needs_access_stats()
     }

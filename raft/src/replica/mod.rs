@@ -58,6 +58,7 @@ pub mod network;
 pub mod outcomes;
 pub mod read;
 mod recency;
+mod recent_reads;
 pub(crate) mod relocation;
 pub mod response;
 pub mod rpc;

@@ -5,6 +5,8 @@ use steadfast_codec::{layout, limits};
 use steadfast_state::entry::eviction::NAMESPACE_READ_BYTES;
 use steadfast_state::keyspace::sketch::COUNT_MAX;
 
+use super::recent_reads::RecentReads;
+
 /// Repeats are first looked for when so many uses wait.
 const UNTRIMMED_USES_MIN: usize = 1 << 12;
 
@@ -22,6 +24,10 @@ layout!(struct KeyUses { reads, namespace_reads });
 pub(super) struct PendingUses {
     reads: Backlog<u32>,
     namespace_reads: Backlog<(u8, u32)>,
+    /// The reads that no policy has counted. They wait for no entry until they are recalled.
+    pub(super) recent: RecentReads,
+    /// Those that have been recalled, the latest last.
+    recalled: Vec<u32>,
 }
 
 /// Uses without the repeats that no count could show, so that a hot key leaves room for the others.
@@ -52,18 +58,39 @@ impl PendingUses {
         uses.namespace_reads.into_iter().for_each(|it| self.namespace_reads.push(it));
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.reads.uses.is_empty() && self.namespace_reads.uses.is_empty()
+    /// Has the reads that no policy has counted go ahead of all others.
+    pub(super) fn recall(&mut self) {
+        if !self.recent.is_empty() && !self.is_recalling() {
+            self.recalled = self.recent.take();
+            self.recalled.reverse();
+        }
     }
 
-    /// Whether there are more uses than one entry records.
+    pub(super) fn is_recalling(&self) -> bool {
+        !self.recalled.is_empty()
+    }
+
+    /// Drops the uses that wait for an entry.
+    pub(super) fn clear(&mut self) {
+        (self.reads, self.namespace_reads, self.recalled) = Default::default();
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.reads.uses.is_empty() && self.namespace_reads.uses.is_empty() && !self.is_recalling()
+    }
+
+    /// Whether there are more uses than one entry records, or than the last one did.
     pub(super) fn fills_an_entry(&self) -> bool {
-        limits::READS_PER_ENTRY_MAX <= self.reads.uses.len().max(self.namespace_reads.uses.len())
+        limits::READS_PER_ENTRY_MAX <= self.reads.uses.len().max(self.namespace_reads.uses.len()) || self.is_recalling()
     }
 
     /// Takes as many as one entry records, and as fit into `bytes_max`. The rest stay.
     pub(super) fn take(&mut self, bytes_max: usize) -> KeyUses {
-        let reads = self.reads.take(bytes_max / size_of::<u32>());
+        let count_max = (bytes_max / size_of::<u32>()).min(limits::READS_PER_ENTRY_MAX);
+        let recalled = self.recalled.split_off(self.recalled.len().saturating_sub(count_max));
+        self.recalled.shrink_to_fit();
+        let mut reads = self.reads.take(count_max - recalled.len());
+        reads.extend(recalled);
         let left_bytes = bytes_max.saturating_sub(size_of_val(&reads[..]) + size_of::<u16>());
         KeyUses { reads, namespace_reads: self.namespace_reads.take(left_bytes / NAMESPACE_READ_BYTES) }
     }

@@ -379,3 +379,21 @@ async fn eviction_budget_applies_only_in_the_term_it_was_set_in() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_policy_evicts_only_once_it_has_all_earlier_reads() {
+    run_simulated(async {
+        let wal = wal_with_sync_latency(Duration::from_millis(1));
+        let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
+        submit(&shard, &wal, put_command(10_000)).reply.await.unwrap().unwrap();
+        shard.inner.replica.uses.lock().recent.add(1..=40_000, 1_000_000);
+        shard.inner.replica.capacity.set_policy(EvictionPolicy::AllKeysLru);
+        shard.record_node_memory_budget(NodeId(2), -100);
+        let next_entry = || {
+            let eviction = shard.inner.eviction.next_entry_eviction(shard.leadership().term, 1 << 20).unwrap();
+            (eviction.reads.len(), eviction.bytes_max < shard.state_bytes())
+        };
+        assert_eq!([next_entry(), next_entry(), next_entry()], [(16_384, false), (16_384, false), (7_232, true)]);
+    })
+    .await;
+}

@@ -203,10 +203,14 @@ impl NodeMemoryCapacity {
         self.0.bytes_max.filter(|_| self.evicts()).map(|max| max / KEY_SIZE_DIVISOR)
     }
 
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.0.bytes_max.is_some_and(|max| max / 2 < self.used_bytes())
+    }
+
     /// Returns the eviction policy and memory limit once the node is half full; below that, neither is enforced.
     pub(crate) fn eviction_limit_if_half_full(&self) -> Option<(EvictionPolicy, u64)> {
-        self.0.bytes_max.filter(|max| max / 2 < self.used_bytes())?;
-        Some((self.policy(), self.0.loan.bytes_max())).filter(|(policy, _)| *policy != EvictionPolicy::NoEviction)
+        let policy = self.policy();
+        (policy != EvictionPolicy::NoEviction && self.is_half_full()).then(|| (policy, self.0.loan.bytes_max()))
     }
 
     /// Whether `growth` more bytes would not fit, even after the shard evicts `evictable_bytes`.

@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use super::capacity::ReplicaMemoryUsage;
 use crate::replica::Shard;
 use crate::replica::machine::SharedReplicaState;
-use crate::replica::uses::{KeyUses, PendingUses};
+use crate::replica::uses::KeyUses;
 
 /// For how many reporting intervals a node's limit on a shard's growth is valid.
 const BUDGET_VALID_INTERVALS: u32 = 3;
@@ -41,6 +41,8 @@ const DEEP_CUT_TIME: Duration = Duration::from_millis(500);
 /// An entry shrinks its shard by at most so many keys. With many more it would be applied to a copy of the state, which
 /// takes more memory than it frees. So does any eviction beside a clone, where a process near its limit does not shrink.
 const SHRINK_KEYS_MAX: u64 = 1_024;
+/// While a new policy learns of the earlier reads, which takes at most 16 entries, each may grow its shard by 1/N.
+const RECALL_GROWTH_DIVISOR: u64 = 1_024;
 /// A replica's idle time is that which 1/N of its keys exceed.
 const COLD_KEYS_DIVISOR: usize = 8;
 
@@ -114,16 +116,24 @@ impl EvictionTracker {
         let asked = reports.budgets.values().map(|(bytes_max, _)| *bytes_max).min();
         let is_warm = self.is_warm.load(Ordering::Relaxed);
         let allowed = in_force.map(|(_, max)| self.replica.capacity.allowed_replica_bytes(max, bytes, is_warm));
-        let (policy, bytes_max) = match allowed.into_iter().chain(asked).min() {
+        let (policy, mut bytes_max) = match allowed.into_iter().chain(asked).min() {
             Some(bytes_max) => (self.replica.capacity.policy(), bytes_max.max(bytes_min)),
             None => (EvictionPolicy::NoEviction, u64::MAX),
         };
         let mut pending = self.replica.uses.lock();
         if policy == EvictionPolicy::NoEviction && !has_quotas {
-            *pending = PendingUses::default();
+            pending.clear();
             return None;
         }
+        if policy.needs_access_stats() {
+            pending.recall();
+        }
         let KeyUses { reads, namespace_reads } = pending.take(reads_bytes);
+        // An eviction now could take a key whose read the next entry records.
+        let learns_more_soon = pending.is_recalling() && reads.len() == limits::READS_PER_ENTRY_MAX;
+        if learns_more_soon && !self.replica.headroom.is_nearly_used_up() {
+            bytes_max = bytes_max.max(bytes + bytes / RECALL_GROWTH_DIVISOR);
+        }
         if pending.fills_an_entry() {
             self.replica.capacity.signal_pressure();
         }
@@ -188,14 +198,21 @@ impl Shard {
         evicting.replica.has_remote_budget.store(true, Ordering::Relaxed);
     }
 
-    /// Takes some of the uses that wait for an entry, to pass them to the leader.
+    /// Takes some of the uses that this replica knows of, to pass them to the leader.
     pub(crate) fn take_uses(&self) -> KeyUses {
-        self.inner.replica.uses.lock().take(usize::MAX)
+        let mut pending = self.inner.replica.uses.lock();
+        pending.recall();
+        pending.take(usize::MAX)
     }
 
     /// Takes the uses that a follower has passed on.
-    pub(crate) fn add_uses(&self, uses: KeyUses) {
-        self.inner.replica.uses.lock().add(uses);
+    pub(crate) fn add_uses(&self, mut uses: KeyUses) {
+        let replica = &self.inner.replica;
+        if !replica.is_tracking_reads() {
+            let key_count = replica.read_content().state.key_count();
+            replica.uses.lock().recent.add(mem::take(&mut uses.reads).into_iter(), key_count);
+        }
+        replica.uses.lock().add(uses);
     }
 
     pub(crate) fn has_uses_for_an_entry(&self) -> bool {
