@@ -599,38 +599,69 @@ fn slowed_commits_across_shards_keep_their_pace_and_let_other_writes_through() {
     });
 }
 
-// See Known faults: only the step that unlocks the slots passes a pause, and not the pieces before it.
+/// Commits so many values of 400 KiB. Returns how long that took, and the longest time that a read of one has waited.
+async fn commit_beside_reads(leader: &SimHost, count: usize) -> (Duration, Duration) {
+    let value = Value::try_from(Bytes::from(vec![7; 400 << 10])).unwrap();
+    let put = |number: usize| KeyCommand::Put {
+        key: Key::try_from(Bytes::from(format!("large {number}"))).unwrap(),
+        value: value.clone(),
+        ttl: None,
+    };
+    let puts = WriteRequest::transaction(Vec::new(), Vec::from_iter((0..count).map(put)), Vec::new(), 0);
+    let start = Instant::now();
+    let commit = leader.node.inner.router.write_across_shards(&puts, start + PATIENCE);
+    let reads = async {
+        let (mut longest, mut is_stored) = (Duration::ZERO, false);
+        while !is_stored && start.elapsed() < PATIENCE {
+            sleep(Duration::from_millis(20)).await;
+            let began = Instant::now();
+            is_stored = get_value(leader, "large 0").await.is_some();
+            longest = longest.max(began.elapsed());
+        }
+        (start.elapsed(), longest)
+    };
+    let (committed, times) = tokio::join!(commit, reads);
+    committed.expect("it is slowed, not refused");
+    times
+}
+
 #[test]
-#[should_panic(expected = "a read does not wait for the pauses between a commit's pieces")]
-fn known_fault_a_slowed_commit_of_several_pieces_keeps_reads_waiting() {
+fn a_slowed_commit_of_several_pieces_keeps_no_read_waiting() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_limited_hosts(&fabric).await;
         let leader = &hosts[bootstrap_one_shard(&hosts).await.0];
         sleep(Duration::from_secs(3)).await;
         let _view = replica(leader).read_applied_state().state.clone();
         RESIDENT_BYTES.set(NEARLY_FULL_BYTES);
-        let value = Value::try_from(Bytes::from(vec![7; 400 << 10])).unwrap();
-        let put = |name: &'static str| KeyCommand::Put {
-            key: Key::try_from(Bytes::from(name)).unwrap(),
-            value: value.clone(),
-            ttl: None,
-        };
-        let puts = WriteRequest::transaction(Vec::new(), Vec::from(["a", "b", "c"].map(put)), Vec::new(), 0);
-        let commit = leader.node.inner.router.write_across_shards(&puts, Instant::now() + PATIENCE);
-        let reads = async {
-            let (mut longest, mut is_stored) = (Duration::ZERO, false);
-            let end = Instant::now() + PATIENCE;
-            while !is_stored && Instant::now() < end {
-                sleep(Duration::from_millis(20)).await;
-                let began = Instant::now();
-                is_stored = get_value(leader, "a").await.is_some();
-                longest = longest.max(began.elapsed());
-            }
-            longest
-        };
-        let (committed, longest) = tokio::join!(commit, reads);
+        let (_, longest) = commit_beside_reads(leader, 3).await;
         RESIDENT_BYTES.set(0);
-        committed.expect("it is slowed, not refused");
-        assert!(longest < Duration::from_millis(100), "a read does not wait for the pauses between a commit's pieces");
+        assert!(longest < Duration::from_millis(100), "a read has waited for {longest:?}");
+    });
+}
+
+#[test]
+fn a_commit_that_is_slowed_once_it_has_locks_keeps_its_pace_and_lets_reads_and_writes_through() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_limited_hosts(&fabric).await;
+        let leader = &hosts[bootstrap_one_shard(&hosts).await.0];
+        sleep(Duration::from_secs(3)).await;
+        let shard = replica(leader);
+        let _view = shard.read_applied_state().state.clone();
+        let write = async {
+            while shard.prepared_parts().is_empty() {
+                sleep(Duration::from_millis(1)).await;
+            }
+            RESIDENT_BYTES.set(NEARLY_FULL_BYTES);
+            sleep(Duration::from_millis(300)).await;
+            let began = Instant::now();
+            leader.put(0).await.expect("it is slowed, not refused");
+            began.elapsed()
+        };
+        // Each of the three pieces after the first is owed at least 250 ms. The last pause may outlast the commit.
+        let ((took, longest), write_took) = tokio::join!(commit_beside_reads(leader, 4), write);
+        RESIDENT_BYTES.set(0);
+        assert!(longest < Duration::from_millis(200), "a read has waited for {longest:?}");
+        assert!(Duration::from_millis(500) < took, "{took:?}");
+        assert!(write_took < Duration::from_secs(1), "{write_took:?}");
     });
 }
