@@ -211,6 +211,8 @@ features! {
         RedisLogins,
         /// Watches and tracking expect that a commit across shards is acknowledged before its parts are applied.
         RepliesAtDecision,
+        /// A shard that is slowed for memory takes the pauses for a commit's pieces before it locks their keys.
+        PrepaidPieces,
         /// A scheduled flush runs shard by shard if one is unavailable.
         PartialFlushes,
         /// A batch with scripts says whether it is a pipeline, which its sender can divide.

@@ -229,7 +229,11 @@ impl SharedReplicaState {
     /// Returns how long to wait after proposing an entry, if memory is short.
     pub(super) fn write_pause(&self, entry: &TimestampedLogCommands) -> Option<Duration> {
         let content = self.headroom.is_limited().then(|| self.read_content()).filter(|it| self.may_pause(&it.state))?;
-        self.headroom.pause_after(entry, retained_indirectly(&content.state, entry))
+        let for_announced_piece = entry.commands.iter().find_map(|command| {
+            let LogCommand::TwoPhase(step) = command else { return None };
+            self.headroom.pause_after_piece(step.announced_offset()?.into())
+        });
+        self.headroom.pause_after(entry, retained_indirectly(&content.state, entry)).max(for_announced_piece)
     }
 
     /// Whether waiting frees memory: views, as of a snapshot, will end, or the node is making room.

@@ -225,6 +225,7 @@ fn calls_about_leaders_outcomes_and_commits_have_stable_bytes() {
     };
     assert_eq!(encode_request(&step, LEFT), probe);
     assert_eq!(check_response_round_trip(&step, &Ok(ParticipantReply::Accepted)), hex("01 13 03"));
+    assert_eq!(check_response_round_trip(&step, &Ok(ParticipantReply::Slowed)), hex("01 13 05"));
 
     let held = HoldGrant { token: 8, position, revision: Revision(9), time: LogTime(10) };
     assert_eq!(after_header(encode_request(&BackupCutRequest::Backup, LEFT)), hex("14"));

@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use steadfast_codec::{Encode, limits};
-use steadfast_state::entry::TimestampedLogCommands;
+use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::memory::ProcessMemory;
 use tokio::time::sleep;
@@ -172,15 +172,27 @@ impl MemoryHeadroom {
     /// Returns how long a shard must pause after an entry while copies of its state retain old data. `indirect_bytes` is
     /// from [`retained_indirectly`].
     pub(crate) fn pause_after(self, entry: &TimestampedLogCommands, indirect_bytes: usize) -> Option<Duration> {
+        self.pause_for(0, || {
+            let requests = entry.commands.iter().filter_map(LogCommand::as_write_request);
+            let commands: usize = requests.map(|it| it.commands.len()).sum();
+            entry.encoded_len() + commands * COPIED_BYTES_PER_COMMAND + indirect_bytes
+        })
+    }
+
+    /// Returns the same for a piece of a commit across shards, once the process has grown by `coming_bytes`.
+    pub(crate) fn pause_after_piece(self, coming_bytes: u64) -> Option<Duration> {
+        self.pause_for(coming_bytes, || limits::PIECE_BYTES)
+    }
+
+    fn pause_for(self, coming_bytes: u64, retained_bytes: impl FnOnce() -> usize) -> Option<Duration> {
         let memory = self.0?;
-        let usable_bytes =
-            Some(usable_bytes(memory)).filter(|usable| *usable < memory.limit_bytes / SLOW_BELOW_DIVISOR)?;
-        let commands: usize = entry.commands.iter().filter_map(|it| Some(it.as_write_request()?.commands.len())).sum();
-        let retained_bytes = entry.encoded_len() + commands * COPIED_BYTES_PER_COMMAND + indirect_bytes;
+        let resident_bytes = (memory.resident_bytes)() + coming_bytes;
+        let usable_bytes = write_limit_bytes(memory).saturating_sub(resident_bytes);
+        let retained_bytes = (usable_bytes < memory.limit_bytes / SLOW_BELOW_DIVISOR).then(retained_bytes)?;
         let pause = FILL_TIME.as_nanos() * retained_bytes as u128 / u128::from(usable_bytes.max(1));
         // A timer cannot wait less.
         let pause = (1_000_000 <= pause).then(|| Duration::from_nanos_u128(pause.min(PAUSE_MAX.as_nanos())))?;
-        let over_bytes = (memory.resident_bytes)().saturating_sub(write_limit_bytes(memory));
+        let over_bytes = resident_bytes.saturating_sub(write_limit_bytes(memory));
         let more = (OVERDRAFT_PAUSE_PER_MIB.as_nanos() * retained_bytes as u128 * u128::from(over_bytes)) >> 20;
         let more = more / u128::from(memory.limit_bytes / RESERVE_DIVISOR).max(1);
         Some(pause + Duration::from_nanos_u128(more.min(OVERDRAFT_PAUSE_MAX.as_nanos())))
@@ -234,6 +246,13 @@ mod tests {
         };
         assert_eq!([pause_ms(|| 960 << 20, 4 << 20), pause_ms(|| 992 << 20, 4 << 20)], [250, 750]);
         assert_eq!([pause_ms(|| 2_000 << 20, 4 << 20), pause_ms(|| 992 << 20, 100)], [2_250, 250]);
+    }
+
+    #[test]
+    fn an_announced_piece_is_owed_the_pause_that_it_would_be_owed_behind_the_earlier_ones() {
+        let headroom = MemoryHeadroom(Some(ProcessMemory::new(1_024 << 20, || 940 << 20)));
+        let pause_ms = |coming_mib: u64| headroom.pause_after_piece(coming_mib << 20).unwrap().as_millis();
+        assert_eq!([0, 10, 20, 84].map(pause_ms), [25, 50, 250, 375]);
     }
 
     #[test]

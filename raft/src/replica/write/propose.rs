@@ -28,8 +28,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Raft, ServerState};
-use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
+use steadfast_codec::{Feature, limits};
 use steadfast_io::wal::{GroupLog, WalReservation};
 use steadfast_state::entry::direct::DirectRole;
 use steadfast_state::entry::eviction::EVICTION_BYTES;
@@ -556,12 +556,14 @@ impl ProposeLoop {
         overflow
     }
 
-    /// Takes the pause that is owed, in which no new write is proposed. If it `may_interrupt`, two things go on:
+    /// Takes the pause that is owed, in which no new write is proposed. If it `may_interrupt`, three things go on:
     ///
     /// - Holds, since their holders wait only briefly: a stream that could set no mark would lose its last one, and
     ///   then cost far more memory by copying all keys.
     /// - Steps that unlock slots, since reads wait for them. Their own pause is owed by the next entry. Their senders
     ///   are answered, and further holds granted, only when this pause ends, so commits follow each other no faster.
+    /// - The pieces before such a step, whose coordinator has waited for their pauses already. That does not cover the
+    ///   pauses for a nearly full log.
     async fn pause_writes(&mut self, may_interrupt: bool) {
         let end = Instant::now() + mem::take(&mut self.owed_pause);
         let mut withheld: Vec<(ProposalReplySender, _)> = Vec::new();
@@ -574,8 +576,16 @@ impl ProposeLoop {
             }
 
             let unlocks = |it: &Proposal| is_locked && it.command.finished_part().is_some();
+            let takes_pieces = is_locked && self.has_prepaid_pieces();
+            let is_due_piece = |it: &Proposal| {
+                takes_pieces
+                    && matches!(&it.command, LogCommand::TwoPhase(step) if step.is_piece())
+                    && !it.waiting.reservation.is_log_nearly_full()
+            };
             let cannot_wait = |it: &Proposal| {
-                unlocks(it) || it.command.direct_role().is_some() && Instant::now() + SHARE_PAUSE_MAX < end
+                unlocks(it)
+                    || is_due_piece(it)
+                    || it.command.direct_role().is_some() && Instant::now() + SHARE_PAUSE_MAX < end
             };
             let Some(next) = self.left_over.pop_back_if(|it| cannot_wait(it)) else {
                 let may_receive =
@@ -590,29 +600,36 @@ impl ProposeLoop {
             };
             self.pacer.record_dequeued(next.command.client_count());
             if unlocks(&next) {
-                withheld.extend(self.propose_finish_in_pause(next).await);
-            } else {
+                withheld.extend(self.propose_step_in_pause(next).await);
+            } else if next.command.direct_role().is_some() {
                 self.refuse(next.waiting, ProposalError::Paused);
+            } else if let Some((client, reply)) = self.propose_step_in_pause(next).await {
+                drop(client.send(reply));
             }
         }
         sleep_until(end).await;
         withheld.into_iter().for_each(|(client, reply)| drop(client.send(reply)));
     }
 
-    /// Proposes a step that unlocks slots as an entry of its own. Returns its sender, and the reply that is due to it.
-    async fn propose_finish_in_pause(
+    /// Whether the prepared part's coordinator waits for the pauses of its pieces by itself.
+    fn has_prepaid_pieces(&self) -> bool {
+        self.replica.read_content().state.prepared_part().is_some_and(|part| part.release.has(Feature::PrepaidPieces))
+    }
+
+    /// Proposes a step of a commit as an entry of its own. Returns its sender, and the reply that is due to it.
+    async fn propose_step_in_pause(
         &mut self,
-        mut finish: Proposal,
+        mut step: Proposal,
     ) -> Option<(ProposalReplySender, Result<AppliedProposal, ProposalError>)> {
-        if !finish.waiting.claim.try_claim() {
-            self.inflight.release(finish.waiting.bytes);
+        if !step.waiting.claim.try_claim() {
+            self.inflight.release(step.waiting.bytes);
             return None;
         }
         let (sender, reply) = oneshot::channel();
-        let client = mem::replace(&mut finish.waiting.reply, sender);
+        let client = mem::replace(&mut step.waiting.reply, sender);
         // The steps of one pause owe one pause between them, as if they had shared an entry.
         let owed_before = mem::take(&mut self.owed_pause);
-        self.propose_batch(vec![finish]).await;
+        self.propose_batch(vec![step]).await;
         self.owed_pause = self.owed_pause.max(owed_before);
         Some((client, reply.await.ok()?))
     }

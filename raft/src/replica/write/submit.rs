@@ -126,6 +126,13 @@ impl Shard {
         ))
     }
 
+    /// Returns the pause that a piece of a commit across shards is owed now, if memory is short.
+    pub(crate) fn pause_for_piece(&self) -> Option<Duration> {
+        let replica = &self.inner.replica;
+        let pause = replica.headroom.pause_after_piece(0)?;
+        replica.may_pause(&replica.read_content().state).then_some(pause)
+    }
+
     /// Returns the memory that a command would add if applied now. It is tried on a copy, off the runtime, and keeps
     /// `turn` until it ends, even if the client disconnects.
     pub(crate) async fn measure_growth_in_background(

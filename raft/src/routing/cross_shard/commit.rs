@@ -1,12 +1,14 @@
 //! The coordinator: it takes batches from the queue, runs them, and commits them in two phases.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, join_all};
 use steadfast_codec::types::{ShardId, Slot};
-use steadfast_codec::{Encode, Feature, limits};
+use steadfast_codec::{CollectMap, Encode, Feature, limits};
 use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, CrossShardKeyspace, Interruption, ShardPart};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
@@ -40,6 +42,15 @@ const ABORT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// admitted by the memory that is in use.
 const UNAWAITED_GROWTH_BYTES_MAX: u64 = 64 << 10;
 
+/// About how long it takes to abort a commit and begin it again. Its slots stay locked only through pauses for memory
+/// that add up to less.
+const RESTART_TIME: Duration = Duration::from_millis(50);
+/// What each piece that must be sent again adds to that.
+const RESTART_TIME_PER_PIECE: Duration = Duration::from_millis(10);
+
+/// The bytes of those parts of a commit that have several pieces.
+type LargeParts = BTreeMap<ShardId, usize>;
+
 /// Runs and commits the requests across shards, one batch at a time, while this node leads shard 0.
 struct Coordinator<'a> {
     router: &'a RequestRouter,
@@ -49,6 +60,8 @@ struct Coordinator<'a> {
     undecided: Option<CommitId>,
     /// A commit that is decided, with the participants that have yet to finish it.
     unfinished: Option<(CommitId, Vec<ShardId>)>,
+    /// The parts for whose pieces the shards have just paused. Only the next batch may use that.
+    prepaid: LargeParts,
 }
 
 /// A request across shards that has written in a batch, and whose sender must still be waiting when the batch is
@@ -66,12 +79,15 @@ enum CommitFailure {
     Refused(RequestRefusal),
     /// The decision to commit was proposed, and may yet reach shard 0's log.
     InDoubt,
+    /// A participant's writes are slowed for memory. The batch runs again once it has paused for its pieces.
+    Slowed,
 }
 
 /// Coordinates the requests across shards while this node leads shard 0, and sends requests away while it does not.
 pub fn run_coordinator(router: Arc<RequestRouter>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut coordinator = Coordinator { router: &router, sequence: 0, undecided: None, unfinished: None };
+        let mut coordinator =
+            Coordinator { router: &router, sequence: 0, undecided: None, unfinished: None, prepaid: LargeParts::new() };
         loop {
             // The last batch has its replies. Whatever needs its slots meanwhile finds them locked, and waits.
             let Some((id, participants)) = coordinator.unfinished.take() else {
@@ -112,7 +128,7 @@ impl Coordinator<'_> {
     async fn run_batch(&mut self, mut batch: Vec<QueuedRequest>) {
         let router = self.router;
         let queue = &self.router.coordinator;
-        let started = Instant::now();
+        let (started, prepaid) = (Instant::now(), mem::take(&mut self.prepaid));
         let meta = router.replicas.get(ShardId::META).filter(|meta| router.replicas.is_confirmed_leader(meta));
         let term = meta.as_ref().and_then(Shard::leader_position).map(|position| position.term);
         let is_stale = |it: &mut QueuedRequest| {
@@ -155,9 +171,12 @@ impl Coordinator<'_> {
         } else {
             let writers = batch.iter().zip(&results).map(|(queued, executed)| UndecidedWrite { queued, executed });
             let writers: Vec<_> = writers.filter(|writer| writer.executed.has_written).collect();
-            self.commit(&meta, executor, shards, &writers).await
+            self.commit(&meta, executor, (shards, &prepaid), &writers).await
         };
         queue.stats.aborts.inc_by(outcome.is_err().into());
+        if matches!(outcome, Err(CommitFailure::Slowed)) {
+            return queue.push_front(batch);
+        }
         queue.pacer.expect_writes_after_replies(batch.len(), started.elapsed());
         // A hold may have lapsed while the batch ran, or on the way to its leader.
         let plan = RetryPlan { runs_alone: false, hold_time: 3 * held_for, may_move_shares: false };
@@ -191,7 +210,7 @@ impl Coordinator<'_> {
         &mut self,
         meta: &Shard,
         mut executor: BatchExecutor<'_>,
-        shards: CrossShardKeyspace,
+        (shards, prepaid): (CrossShardKeyspace, &LargeParts),
         writers: &[UndecidedWrite<'_>],
     ) -> Result<(), CommitFailure> {
         self.sequence += 1;
@@ -210,12 +229,14 @@ impl Coordinator<'_> {
             && !executor.may_move_shares
             && parts.iter().all(|(_, part)| part.growth_bytes.unsigned_abs() <= UNAWAITED_GROWTH_BYTES_MAX);
         let growths = growth_of_nodes(self.router.ctx.routing_table().cluster_map().shards(), &parts);
+        let sizes = parts.iter().map(|(shard, part)| (*shard, part.writes.len()));
+        let large_parts: LargeParts = sizes.filter(|(_, bytes)| limits::PIECE_BYTES < *bytes).collect_map();
         let votes = parts.into_iter().zip(growths).map(|((shard, part), growth_bytes)| {
             let grant = executor.held.remove(&shard).expect("a shard is held before it is used");
-            self.prepare(shard, grant.token, part, growth_bytes)
+            self.prepare((shard, part), grant.token, growth_bytes, prepaid.get(&shard).copied().unwrap_or(0))
         });
         let (votes, ()) = join(join_all(votes), executor.release()).await;
-        let decided = match votes.into_iter().filter_map(Result::err).max_by_key(CommitFailure::is_refusal) {
+        let decided = match votes.into_iter().filter_map(Result::err).max_by_key(CommitFailure::rank) {
             Some(failure) if !Mutant::CommitWithoutVotes.is_enabled() => Err(failure),
             Some(_) | None => self.decide(meta, id, participants.clone(), writers).await,
         };
@@ -231,43 +252,81 @@ impl Coordinator<'_> {
                 }
             }
             Err(CommitFailure::InDoubt) => {}
-            Err(CommitFailure::Aborted | CommitFailure::Refused(_)) => {
+            Err(CommitFailure::Aborted | CommitFailure::Refused(_) | CommitFailure::Slowed) => {
                 let unavailable = self.router.coordinator.unavailable_shards().clone();
                 let awaited: Vec<_> = participants.into_iter().filter(|it| !unavailable.contains(it)).collect();
                 self.undecided = join(finish_parts(self.router, id, &awaited, false), self.log_abort(meta, id)).await.1;
             }
         }
+        // A large part ends its batch, so it is that of the last writer.
+        if let (Err(CommitFailure::Slowed), Some(writer)) = (&decided, writers.last()) {
+            // All shards pause, or they could find themselves slowed by turns.
+            let announce = |(shard, bytes): (&ShardId, &usize)| self.announce_pieces(*shard, id, *bytes, writer.queued);
+            join_all(large_parts.iter().map(announce)).await.into_iter().collect::<Result<(), _>>()?;
+            self.prepaid = large_parts;
+        }
         decided
     }
 
-    /// Has a shard log its part of a commit: the first piece during the pause of its writes named `token`, any others
-    /// beside its other writes.
-    async fn prepare(
+    /// Has a shard pause for the further pieces of a part of `bytes`, in turns with its other writes, as if it logged
+    /// them. `id` is that of an aborted commit.
+    async fn announce_pieces(
         &self,
         shard: ShardId,
+        id: CommitId,
+        bytes: usize,
+        request: &QueuedRequest,
+    ) -> Result<(), CommitFailure> {
+        for offset in (limits::PIECE_BYTES..bytes).step_by(limits::PIECE_BYTES) {
+            if request.outcome.is_closed() {
+                return Err(CommitFailure::Aborted);
+            }
+            self.ask(shard, ParticipantStep::Log(append_step(id, offset, Bytes::new()))).await?;
+        }
+        Ok(())
+    }
+
+    async fn ask(&self, shard: ShardId, step: ParticipantStep) -> Result<ParticipantReply, CommitFailure> {
+        match self.router.ask_or_leave_out(shard, step, Instant::now() + self.entry_timeout()).await {
+            Ok(reply) => Ok(reply),
+            Err(RequestError::NotApplied(refusal)) if is_out_of_room(&refusal) => Err(CommitFailure::Refused(refusal)),
+            Err(_) => Err(CommitFailure::Aborted),
+        }
+    }
+
+    /// Has a shard log its part of a commit: the first piece during the pause of its writes named `token`, any others
+    /// beside its other writes. The pieces of the first `prepaid_bytes` have been announced.
+    async fn prepare(
+        &self,
+        (shard, part): (ShardId, ShardPart),
         token: u64,
-        part: ShardPart,
         growth_bytes: u64,
+        prepaid_bytes: usize,
     ) -> Result<(), CommitFailure> {
         let ShardPart { mut header, mut writes, grown_key_bytes, .. } = part;
         if Mutant::PrepareLocksNothing.is_enabled() {
             header.slots = SlotSet::default();
         }
-        let (id, total_bytes) = (header.id, header.write_bytes);
+        let (id, total_bytes, may_offer) = (header.id, writes.len(), header.release.has(Feature::PrepaidPieces));
         let mut next_piece = || (writes.len(), writes.split_to(writes.len().min(limits::PIECE_BYTES)));
         let step = TwoPhaseStep::Prepare { part: header.into(), writes: next_piece().1 };
         let mut step = ParticipantStep::Prepare { token, growth_bytes, grown_key_bytes, step };
         loop {
-            match self.router.ask_or_leave_out(shard, step, Instant::now() + self.entry_timeout()).await {
-                Ok(ParticipantReply::Accepted) => {}
-                Err(RequestError::NotApplied(refusal)) if is_out_of_room(&refusal) => {
-                    return Err(CommitFailure::Refused(refusal));
+            match self.ask(shard, step).await? {
+                ParticipantReply::Accepted => {}
+                ParticipantReply::Slowed => return Err(CommitFailure::Slowed),
+                ParticipantReply::Held(_) | ParticipantReply::Executed(_) | ParticipantReply::Refused => {
+                    return Err(CommitFailure::Aborted);
                 }
-                Ok(_) | Err(_) => return Err(CommitFailure::Aborted),
             }
             let (left_bytes @ 1.., writes) = next_piece() else { return Ok(()) };
-            let offset = total_bytes - u32::try_from(left_bytes).expect("it is less than the total");
-            step = ParticipantStep::Log(TwoPhaseStep::Append { id, offset, writes });
+            let offset = total_bytes - left_bytes;
+            let piece = append_step(id, offset, writes);
+            step = if may_offer && prepaid_bytes <= offset {
+                ParticipantStep::OfferPiece { pause_max: pause_max_of_piece(offset, left_bytes), step: piece }
+            } else {
+                ParticipantStep::Log(piece)
+            };
         }
     }
 
@@ -320,9 +379,24 @@ impl Coordinator<'_> {
 }
 
 impl CommitFailure {
-    fn is_refusal(&self) -> bool {
-        matches!(self, Self::Refused(_))
+    /// Of several participants' failures, the one with the highest rank counts.
+    fn rank(&self) -> u8 {
+        match self {
+            Self::Slowed => 0,
+            Self::Aborted | Self::InDoubt => 1,
+            Self::Refused(_) => 2,
+        }
     }
+}
+
+fn append_step(id: CommitId, offset: usize, writes: Bytes) -> TwoPhaseStep {
+    TwoPhaseStep::Append { id, offset: u32::try_from(offset).expect("a part is bounded"), writes }
+}
+
+/// Returns how long each piece that is left of a part may pause while its slots are locked.
+fn pause_max_of_piece(sent_bytes: usize, left_bytes: usize) -> Duration {
+    let pieces = |bytes: usize| u32::try_from(bytes.div_ceil(limits::PIECE_BYTES)).expect("a part is bounded");
+    (RESTART_TIME + RESTART_TIME_PER_PIECE * pieces(sent_bytes)) / pieces(left_bytes)
 }
 
 /// Whether a batch has used a shard that the scheduled flush has yet to reach, after it has run in others.
@@ -363,6 +437,8 @@ fn attempt_outcome(
         (_, Some(CommitFailure::InDoubt)) if executed.has_written => {
             AttemptOutcome::Failed(UnknownOutcomeCause::LeaderChanged { shard: ShardId::META }.into())
         }
-        (_, Some(CommitFailure::Aborted | CommitFailure::InDoubt)) => AttemptOutcome::Aborted(plan),
+        (_, Some(CommitFailure::Aborted | CommitFailure::InDoubt | CommitFailure::Slowed)) => {
+            AttemptOutcome::Aborted(plan)
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{LeaderTerm, ShardId};
-use steadfast_codec::{Encode, layout};
+use steadfast_codec::{Encode, MILLIS32, layout};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{Mark, MetaCommand};
 use steadfast_state::entry::reply::LogCommandResult;
@@ -51,7 +51,7 @@ pub(super) enum ParticipantStep {
         /// that keys which had expired in the workspace stay expired.
         validates: bool,
     },
-    /// Logs a step that needs no hold: a further piece of a prepared part, or the part's finish.
+    /// Logs a step that needs no hold: a further piece of a prepared part, the announcement of one, or the part's finish.
     Log(TwoPhaseStep),
     /// Succeeds once the shard could take part in a commit.
     Probe,
@@ -63,6 +63,8 @@ pub(super) enum ParticipantStep {
     Mark { token: u64, mark: Mark },
     /// Like `Mark`, for a reader that wants only the changes since its previous one. Since 0.5.
     IncrementalMark { token: u64, mark: Mark },
+    /// Logs a piece that was not announced, after the pause that it is owed, unless that exceeds `pause_max`. Since 0.6.
+    OfferPiece { pause_max: Duration, step: TwoPhaseStep },
 }
 
 /// A shard leader's answer to the coordinator's [`ParticipantStep`].
@@ -74,6 +76,8 @@ pub(in crate::routing) enum ParticipantReply {
     Accepted,
     /// The hold or the workspace is gone, or the step was not accepted. A part may be prepared all the same.
     Refused,
+    /// The offered piece was not logged, because its pause would keep the part's slots locked for too long.
+    Slowed,
 }
 
 layout!(struct ParticipantRequest { shard, step });
@@ -88,12 +92,14 @@ layout!(enum ParticipantStep, "step of a participant" {
     8 => KeepForReads { token },
     9 => Mark { token, mark },
     10 => IncrementalMark { token, mark },
+    11 => OfferPiece { pause_max: MILLIS32, step },
 });
 layout!(enum ParticipantReply, "reply of a participant" {
     1 => Held(grant),
     2 => Executed(reply),
     3 => Accepted,
     4 => Refused,
+    5 => Slowed,
 });
 
 impl RequestRouter {
@@ -221,9 +227,14 @@ impl ParticipantRequest {
                 shard.propose_held(hold, HeldEntry { commands: vec![command], tags: Vec::new() }, room, deadline).await
                     == Ok(true)
             }
-            ParticipantStep::Log(step) => {
-                let applied = router.propose(shard, LogCommand::TwoPhase(step.clone()), None, deadline).await?;
-                applied.reply.result == LogCommandResult::TwoPhase { is_accepted: true }
+            ParticipantStep::Log(step) => log_step(router, shard, step, deadline).await?,
+            ParticipantStep::OfferPiece { pause_max, step } => {
+                match shard.pause_for_piece() {
+                    Some(pause) if *pause_max < pause => return Ok(ParticipantReply::Slowed),
+                    Some(pause) => sleep(pause).await,
+                    None => {}
+                }
+                log_step(router, shard, step, deadline).await?
             }
             ParticipantStep::Probe => {
                 shard.linearizable_barrier(deadline).await.map_err(|why| router.map_read_error(shard, why))?;
@@ -233,6 +244,17 @@ impl ParticipantRequest {
         };
         Ok(if is_accepted { ParticipantReply::Accepted } else { ParticipantReply::Refused })
     }
+}
+
+/// Returns whether the shard has accepted the step.
+async fn log_step(
+    router: &RequestRouter,
+    shard: &Shard,
+    step: &TwoPhaseStep,
+    deadline: Instant,
+) -> AttemptResult<bool> {
+    let applied = router.propose(shard, LogCommand::TwoPhase(step.clone()), None, deadline).await?;
+    Ok(applied.reply.result == LogCommandResult::TwoPhase { is_accepted: true })
 }
 
 /// Ends a hold. Returns whether its copy was the shard's true state throughout, and what had expired in it stays expired.

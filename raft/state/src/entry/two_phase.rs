@@ -32,7 +32,8 @@ pub enum TwoPhaseStep {
         /// The first bytes of the part's writes: for most parts, all.
         writes: Bytes,
     },
-    /// Adds the next bytes of the prepared part's writes.
+    /// Adds the next bytes of the prepared part's writes. One without bytes changes nothing: it *announces* the piece
+    /// that a later commit will have at this offset, so that the leader pauses for it while nothing is locked.
     Append { id: CommitId, offset: u32, writes: Bytes },
     /// The commit point, in shard 0. It aborts every earlier commit that is undecided.
     Decide {
@@ -70,6 +71,19 @@ pub struct PartHeader {
 pub struct SlotSet {
     has_all: bool,
     listed: BTreeSet<Slot>,
+}
+
+impl TwoPhaseStep {
+    /// Returns the offset of the piece that this step announces.
+    pub fn announced_offset(&self) -> Option<u32> {
+        let Self::Append { offset, writes, .. } = self else { return None };
+        writes.is_empty().then_some(*offset)
+    }
+
+    /// Whether the step brings a further piece of a prepared part.
+    pub fn is_piece(&self) -> bool {
+        matches!(self, Self::Append { writes, .. } if !writes.is_empty())
+    }
 }
 
 impl SlotSet {
