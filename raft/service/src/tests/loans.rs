@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use steadfast_codec::types::{NodeId, Revision};
+use steadfast_raft::node::api::ReadConsistency;
+use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
@@ -200,10 +202,8 @@ fn a_node_that_catches_up_does_not_limit_the_cache_to_an_earlier_size() {
     });
 }
 
-// See Known faults: a node counts as catching up only while all its replicas do.
 #[test]
-#[should_panic(expected = "nothing is evicted for a replica that catches up")]
-fn known_fault_a_node_whose_last_replica_catches_up_makes_the_cache_evict() {
+fn a_node_whose_last_replica_catches_up_has_nothing_evicted() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_lending_hosts(&fabric).await;
         bootstrap_with_policy(&hosts, EvictionPolicy::AllKeysLru).await;
@@ -213,6 +213,43 @@ fn known_fault_a_node_whose_last_replica_catches_up_makes_the_cache_evict() {
         let evicted = hosts[leader].node.status().removed_key_counts().evicted;
         assert_eq!(evicted, 0, "nothing is evicted for a replica that catches up");
     });
+}
+
+#[test]
+fn a_replica_that_lags_keeps_its_node_from_making_room_neither_for_long_nor_against_a_request() {
+    for (wanted_bytes, seconds) in [(0, 10), (MIB, 1)] {
+        with_hosts(0, move |_, fabric| async move {
+            let hosts = start_lending_hosts(&fabric).await;
+            bootstrap_with_policy(&hosts, EvictionPolicy::AllKeysLru).await;
+            sleep(Duration::from_secs(10)).await;
+            let shard = shard_of(&hosts, TAG);
+            let leader = leader_of(&hosts, shard);
+            let (leader, follower) = (&hosts[leader], (leader + 1) % 3);
+            let slow = &hosts[follower].node.inner;
+            let replica = slow.replicas.get(shard).expect("every host has one");
+            // Beside a view, the follower pauses for 250 ms after each of these pipelines.
+            let _view = replica.read_applied_state().state.view_marker();
+            let turn = slow.replicas.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
+            SHORT_HOST.set(Some(follower));
+            for _ in 0..80 {
+                let mut calls = (0..130).map(|_| parse(leader, &["SET", TAG, "value"])).collect();
+                let ran =
+                    leader.node.keys().run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE);
+                ran.await.expect("the others have room");
+            }
+            sleep(Duration::from_millis(500)).await;
+            drop(turn);
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(slow.replicas.capacity.bytes_max(), Some(OWN_BYTES + LENDABLE_BYTES));
+
+            MemoryHeadroom(slow.ctx.io.memory).ask_for_room(wanted_bytes);
+            sleep(Duration::from_secs(seconds)).await;
+            SHORT_HOST.set(None);
+            let written = leader.node.inner.replicas.get(shard).expect("it leads").read_applied_state().position;
+            assert!(replica.read_applied_state().position < written, "the follower still lags");
+            assert_eq!(slow.replicas.capacity.bytes_max(), Some(OWN_BYTES));
+        });
+    }
 }
 
 #[test]
