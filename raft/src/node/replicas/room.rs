@@ -9,13 +9,14 @@
 //! beside one frees nothing. Writes slow down instead. Shard 0 is left out: it is small, and has a clone for as long as a
 //! stream runs.
 //!
-//! Nor is the loan judged while all replicas have a backlog, as on a new node. They have sizes that their shards had
-//! long ago, and would apply evictions only after the rest of their logs. The shards stop growing instead, which bounds
-//! the process just as well.
+//! Nor is the loan judged while a replica has a backlog, as on a new node. It has a size that its shard had long ago,
+//! and would apply evictions only after the rest of its log. The shards stop growing instead, which bounds the process
+//! just as well. Near the limit, the loan is taken back all the same.
 
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use steadfast_codec::types::ReplicaRole;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::LocalReplicas;
@@ -33,9 +34,20 @@ const REGROWTH_TIME: Duration = Duration::from_secs(1_000);
 /// How long a pass waits for the shards' leaders to evict, and for short-lived clones of a state to end.
 const EVICTION_WAIT_MAX: Duration = Duration::from_secs(2);
 const CLONE_WAIT_MAX: Duration = Duration::from_millis(200);
+/// For how long the process stays above its aim for the backlog of some voters. An overloaded node always has one.
+const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(10);
 /// After a pass that has freed too little, the next waits for this long, and so many times as long as that took.
 const FUTILE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const FUTILE_PAUSE_FACTOR: u32 = 10;
+
+/// Why a node makes room.
+#[derive(Clone, Copy, Debug)]
+struct MemoryShortage {
+    /// The free memory that something has asked for.
+    wanted_bytes: u64,
+    /// When the process was last within its aim.
+    since: Instant,
+}
 
 impl LocalReplicas {
     /// Returns only if the node has no memory limit.
@@ -46,16 +58,21 @@ impl LocalReplicas {
             let step_bytes = limit_bytes / STEP_DIVISOR;
             // Until when the process may keep which excess.
             let mut tolerated = (Instant::now(), 0);
+            let mut within_aim_at = Instant::now();
             loop {
                 let interval = if headroom.slows_writes() { CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL };
                 sleep(interval).await;
                 let wanted_bytes = headroom.take_wanted_bytes();
                 let excess_bytes = headroom.excess_bytes(wanted_bytes);
+                if excess_bytes <= 0 {
+                    within_aim_at = Instant::now();
+                }
+                let shortage = MemoryShortage { wanted_bytes, since: within_aim_at };
                 if self.must_keep_loan(headroom) {
                     self.capacity.raise_limit_by(limit_bytes);
                 }
                 let has_room = excess_bytes < -2 * step_bytes.cast_signed();
-                if self.capacity.is_growth_suspended() && (has_room || !self.is_catching_up()) {
+                if self.capacity.is_growth_suspended() && (has_room || !self.is_catching_up(shortage)) {
                     self.capacity.set_growth_suspended(false);
                     tolerated = (Instant::now(), 0);
                 }
@@ -63,7 +80,7 @@ impl LocalReplicas {
                     let part = u128::from(limit_bytes) * interval.as_millis() / REGROWTH_TIME.as_millis();
                     self.capacity.raise_limit_by(u64::try_from(part).unwrap_or(limit_bytes));
                 } else if 0 < excess_bytes && (tolerated.0 <= Instant::now() || tolerated.1 < excess_bytes) {
-                    let took = self.make_room(headroom, wanted_bytes, step_bytes).await;
+                    let took = self.make_room(headroom, shortage, step_bytes).await;
                     let left_bytes = headroom.excess_bytes(wanted_bytes);
                     if 0 < left_bytes && excess_bytes < left_bytes + step_bytes.cast_signed() {
                         let pause = FUTILE_PAUSE_MIN.max(FUTILE_PAUSE_FACTOR * took);
@@ -75,15 +92,16 @@ impl LocalReplicas {
     }
 
     /// Returns how long that took, without the wait for snapshots.
-    async fn make_room(&self, headroom: MemoryHeadroom, wanted_bytes: u64, step_bytes: u64) -> Duration {
+    async fn make_room(&self, headroom: MemoryHeadroom, shortage: MemoryShortage, step_bytes: u64) -> Duration {
         // If the data alone may fill the process, writes would gain nothing by waiting.
         let is_limited = self.capacity.headroom().is_limited();
         self.capacity.set_making_room(is_limited);
         let turn = self.snapshot_queue.acquire_for_log_pressure().await;
         let began = Instant::now();
         // Judged first, because the pauses of this pass cause a backlog too.
-        let is_catching_up = self.is_catching_up();
-        let excess_bytes = || u64::try_from(headroom.excess_bytes(wanted_bytes)).ok().filter(|bytes| 0 < *bytes);
+        let is_catching_up = self.is_catching_up(shortage);
+        let excess_bytes =
+            || u64::try_from(headroom.excess_bytes(shortage.wanted_bytes)).ok().filter(|bytes| 0 < *bytes);
         self.release_empty_pages().await;
         if excess_bytes().is_some() {
             self.defragment(step_bytes).await;
@@ -121,9 +139,18 @@ impl LocalReplicas {
         }
     }
 
-    fn is_catching_up(&self) -> bool {
+    /// Whether the loan is better judged once the replicas have applied their logs.
+    fn is_catching_up(&self, shortage: MemoryShortage) -> bool {
         let shards = self.serving_data_shards();
-        !shards.is_empty() && shards.iter().all(Shard::is_follower_with_backlog)
+        if !shards.is_empty() && shards.iter().all(Shard::is_follower_with_backlog) {
+            return true;
+        }
+        // The others could free memory at once. A new replica is a learner until it has caught up, or is given up.
+        let is_awaited = |shard: &Shard| {
+            shard.is_follower_with_backlog()
+                && (shard.role() == ReplicaRole::Learner || shortage.since.elapsed() < BACKLOG_WAIT_MAX)
+        };
+        shortage.wanted_bytes == 0 && self.capacity.has_loan() && shards.iter().any(is_awaited)
     }
 
     /// A lower limit would free nothing in a standby, and only end its stream.

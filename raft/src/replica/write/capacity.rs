@@ -84,6 +84,10 @@ impl NodeMemoryCapacity {
         self.0.headroom
     }
 
+    pub(crate) fn has_loan(&self) -> bool {
+        self.0.bytes_max < self.bytes_max()
+    }
+
     /// Has a cache give back `bytes`, as far as it has borrowed them.
     pub(crate) fn take_back(&self, bytes: u64) {
         self.0.loan.lower_to(self.used_bytes().saturating_sub(bytes));
