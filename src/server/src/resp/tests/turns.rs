@@ -229,3 +229,25 @@ fn the_first_client_of_a_node_that_is_cut_off_holds_up_nobody() {
         assert!(pushed.elapsed() < Duration::from_secs(1), "{:?}", pushed.elapsed());
     });
 }
+
+#[test]
+fn a_client_of_a_frozen_node_is_waited_for_once_and_then_when_that_is_back() {
+    for pop in ["EVAL \"return redis.call('LPOP', KEYS[1])\" 1 @", "LPOP @", "BLPOP @ 0"] {
+        with_nodes(3, 1, async |nodes| {
+            let leader = nodes.leader(0);
+            let frozen = (leader + 1) % 3;
+            let mut waiting = nodes.block(frozen, "BLPOP q other 0").await;
+            nodes.cut_off(frozen);
+            for (round, key) in ["q", "q", "other"].into_iter().enumerate() {
+                assert_eq!(nodes.ask(leader, &format!("RPUSH {key} job")).await, ":1");
+                let pushed = Instant::now();
+                assert!(nodes.ask(leader, &pop.replace('@', key)).await.ends_with("job"));
+                assert!(round == 0 || pushed.elapsed() < 5 * APART, "{pop} has waited again for {key}");
+            }
+            nodes.network.heal_all();
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(nodes.ask(nodes.leader(leader), "RPUSH q item1\r\nLPOP q").await, ":1 $-1");
+            expect_item(&mut waiting, 1).await;
+        });
+    }
+}
