@@ -185,6 +185,15 @@ pub(crate) async fn run_census<C: Census>(census: &C, ctx: &NodeContext) {
     }
 }
 
+/// Forgets the rows of a peer that has sent nothing for so long. Its next update is refused, so it sends them all again.
+pub(crate) fn forget_if_silent(census: &impl Census, peer: NodeId, silence: Duration) {
+    let mut received = census.exchange().received.lock();
+    if received.get(&peer).is_some_and(|(_, at)| silence <= at.elapsed()) {
+        received.remove(&peer);
+        census.forget(peer);
+    }
+}
+
 /// Returns whether the rows of any peer are left.
 fn forget_silent_peers(census: &impl Census, is_connected: impl Fn(NodeId) -> bool) -> bool {
     let mut received = census.exchange().received.lock();

@@ -17,8 +17,8 @@ use steadfast_state::permissions::AclCategory;
 use tokio::time::{Instant, timeout_at};
 
 use super::probes::run_probes;
-use super::queues::{PATIENCE, POLL_INTERVAL};
-use super::waiters::{KeyHash, WaiterCensus, hash_key};
+use super::queues::POLL_INTERVAL;
+use super::waiters::{KeyHash, PATIENCE, WaiterCensus, hash_key};
 use crate::keys::KeysHandle;
 
 /// The keys whose waiters go before a command.
@@ -61,14 +61,19 @@ impl WaiterCensus {
     /// Returns the probes of the clients that go before a script's call, if the script has yielded for so long already.
     pub(crate) fn probes_before(&self, call: &RedisCall, yielded_ms: u16) -> Vec<RedisCall> {
         let yielded = Duration::from_millis(yielded_ms.into());
-        if self.is_empty() || PATIENCE <= yielded || !call.is_write() || !competes_with_waiters(call) {
+        if self.is_empty() || !call.is_write() || !competes_with_waiters(call) {
             return Vec::new();
         }
         let now = Instant::now();
+        let arrived = now.checked_sub(yielded).unwrap_or(now);
         let keys = call.keys().map(|key| hash_key(call.db, key)).filter(|key| self.concerns(*key, false));
-        let mut probes = self.probes_awaited_at(keys.collect(), now.checked_sub(yielded).unwrap_or(now));
+        let mut probes = self.probes_awaited_at(keys.collect(), arrived);
         // Other keys may be in other shards.
         probes.retain(|probe| probe.db == call.db && call.keys().any(|key| probe.keys().next() == Some(key)));
+        if PATIENCE <= yielded {
+            probes.iter().for_each(|probe| self.give_up_on_peers(probe, arrived));
+            return Vec::new();
+        }
         for probe in &mut probes {
             probe.lookup_mode = LookupMode::Probe;
         }
@@ -98,6 +103,7 @@ impl<'a> KeysHandle<'a> {
             // The probes may be of keys that the caller has no right to read.
             let (node, deadline) = (self.node.with_full_rights(), arrived + PATIENCE);
             let has_items = |reply: &RedisReply| matches!(reply, RedisReply::Integer(1..));
+            let mut unserved: Vec<RedisCall> = Vec::new();
             while Instant::now() < deadline {
                 let changed = pin!(census.changed.notified());
                 // Before the read, or a waiter that has moved its item and gone would hide the rest of a chain.
@@ -106,12 +112,17 @@ impl<'a> KeysHandle<'a> {
                     return;
                 }
                 // The command reports an outage itself.
-                let counts = run_probes(&node, probes, ReadConsistency::Linearizable, deadline).await;
-                if !counts.is_ok_and(|counts| counts.iter().any(has_items)) {
+                let Ok(counts) = run_probes(&node, probes.clone(), ReadConsistency::Linearizable, deadline).await
+                else {
+                    break;
+                };
+                unserved = probes.into_iter().zip(counts).filter(|it| has_items(&it.1)).map(|it| it.0).collect();
+                if unserved.is_empty() {
                     return;
                 }
                 let _changed_or_due = timeout_at(deadline.min(Instant::now() + POLL_INTERVAL), changed).await;
             }
+            unserved.iter().for_each(|probe| census.give_up_on_peers(probe, arrived));
         })
     }
 }

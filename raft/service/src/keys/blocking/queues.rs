@@ -45,14 +45,12 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use super::probes::{HINT, run_probes};
-use super::waiters::{KeyHash, Member, REPORTED_WAITERS_MAX, Report, Waiter};
+use super::waiters::{KeyHash, Member, PATIENCE, REPORTED_WAITERS_MAX, Report, Waiter};
 use crate::Node;
 use crate::waiter::{KeyWaitLocation, KeyWaiter, wait_for_key};
 
 /// How often a key that clients are blocked on is checked when no local replica sees changes, or after a failed check.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// For how long an item is left to a client that has waited longer. Its node may hang.
-pub(super) const PATIENCE: Duration = Duration::from_millis(500);
 /// Time after which a key that clients are blocked on is checked anyway: the replica may have moved to another node.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How often a key that clients are blocked on is checked, if its items may become available by time alone.
@@ -471,6 +469,7 @@ async fn wake_waiters_as_items_arrive(
         last_count: None,
         has_checked: false,
         passed_over_since: None,
+        row_repeated_at: Instant::now(),
     };
     let mut registration = None;
     watch.renew_registration(&mut registration);
@@ -490,6 +489,8 @@ struct QueueWatcher<'a> {
     last_count: Option<usize>,
     /// Since when items have been left to the clients of other nodes.
     passed_over_since: Option<Instant>,
+    /// When the watcher began, or last had the key's row of the census sent again.
+    row_repeated_at: Instant,
 }
 
 impl KeyWaiter for QueueWatcher<'_> {
@@ -542,13 +543,19 @@ impl KeyWaiter for QueueWatcher<'_> {
         // Yield to other tasks, even if the check did not wait.
         yield_now().await;
         drop(permit);
-        let is_patient = self.passed_over_since.is_none_or(|since| since.elapsed() < PATIENCE);
-        let elsewhere = if is_patient {
-            self.queues.arrivals_elsewhere(&self.awaited)
-        } else {
+        let census = &self.queues.node.inner.waiters;
+        let elsewhere = if let Some(since) = self.passed_over_since.filter(|since| PATIENCE <= since.elapsed()) {
+            census.give_up_on_peers(&self.awaited.probe, since);
             before.elsewhere.clear();
             Vec::new()
+        } else {
+            self.queues.arrivals_elsewhere(&self.awaited)
         };
+        // An item may have come and gone while this node hung.
+        if items == Some(0) && self.awaited.is_consumed() && PATIENCE <= self.row_repeated_at.elapsed() {
+            census.repeat_row(&self.awaited.probe);
+            self.row_repeated_at = Instant::now();
+        }
         let is_passed_over =
             self.queues.wake_one_waiter_per_item(&self.awaited, items.unwrap_or(0), &elsewhere, &before);
         self.passed_over_since = is_passed_over.then(|| self.passed_over_since.unwrap_or_else(Instant::now));

@@ -6,6 +6,9 @@
 //! Nodes send ages, and compare no clocks. A peer's client thus seems younger by the time of the message, so of two
 //! that came together both try, and never does each wait for the other.
 //!
+//! A peer that leaves an item lying for [`PATIENCE`] loses its row here, so it holds up one command and not each. It
+//! sends the row again once it follows the key again.
+//!
 //! ```text
 //!   row   probe call | is passed over u8 | waiters u16 | (age in microseconds u64 | option hash of destination u64) ...
 //! ```
@@ -28,11 +31,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::census::{ANSWER_TIMEOUT, Census, CensusChanges, CensusExchange, CensusUpdate};
+use crate::census::{ANSWER_TIMEOUT, Census, CensusChanges, CensusExchange, CensusUpdate, forget_if_silent};
 
 pub(crate) const WAITERS: PeerCall<CensusUpdate<WaiterRow>, bool> =
     PeerCall::new(PeerRequestKind::Waiters).needs(Feature::WaiterCensus).timeout(ANSWER_TIMEOUT);
 
+/// For how long an item is left to a client that has waited longer. Its node may hang.
+pub(super) const PATIENCE: Duration = Duration::from_millis(500);
 /// How many of a key's first waiters a node reports. With more items than that, the order hardly matters.
 pub(super) const REPORTED_WAITERS_MAX: usize = 32;
 /// Most bytes of the probes of one port's rows. The clients of further keys take turns only within their port.
@@ -86,6 +91,12 @@ pub(super) struct Report {
     pub(super) is_passed_over: bool,
     /// Makes a port's queue check the key again.
     pub(super) recheck: Option<Arc<Notify>>,
+}
+
+impl Report {
+    fn has_waiter_since(&self, instant: Instant) -> bool {
+        self.waiters.first().is_some_and(|it| it.since <= instant)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -143,6 +154,26 @@ impl WaiterCensus {
         }
     }
 
+    /// Stops waiting for the peers whose clients have left a key's items lying since `instant`. A peer that has also
+    /// been silent meanwhile loses its rows of all keys.
+    pub(super) fn give_up_on_peers(&self, probe: &RedisCall, instant: Instant) {
+        let table = self.table.lock();
+        let early = table.reports(probe).filter(|(_, report)| report.has_waiter_since(instant));
+        let members: Vec<Member> = early.map(|(member, _)| *member).collect();
+        drop(table);
+        for member in members {
+            if let Member::Peer(peer) = member {
+                self.report(member, probe, Report::default());
+                forget_if_silent(self, peer, PATIENCE);
+            }
+        }
+    }
+
+    /// Sends the peers this node's row of a key again, in case they have [given up](Self::give_up_on_peers) on it.
+    pub(super) fn repeat_row(&self, probe: &RedisCall) {
+        self.changes.note(probe.clone());
+    }
+
     /// Returns since when the clients of all other members have waited for a key, in ascending order.
     pub(super) fn arrivals_besides(&self, member: Member, probe: &RedisCall) -> Vec<Instant> {
         let table = self.table.lock();
@@ -167,9 +198,8 @@ impl WaiterCensus {
                 keys.extend(table.sources_of(key).take(CHAIN_KEYS_MAX));
             }
         }
-        let is_early = |report: &Report| report.waiters.first().is_some_and(|it| it.since <= instant);
         let lines = seen.iter().filter_map(|key| table.keys.get(key)).flatten();
-        let awaited = lines.filter(|(_, reports)| reports.values().any(is_early));
+        let awaited = lines.filter(|(_, reports)| reports.values().any(|it| it.has_waiter_since(instant)));
         awaited.map(|(probe, _)| probe.clone()).take(CHAIN_KEYS_MAX).collect()
     }
 }
