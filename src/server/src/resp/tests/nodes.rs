@@ -358,6 +358,20 @@ fn known_fault_idle_in_a_script_overlooks_empty_reads() {
     });
 }
 
+// See Known faults: only `XINFO CONSUMERS` asks the nodes for their empty reads.
+#[test]
+#[should_panic(expected = "an empty read is overlooked")]
+fn known_fault_the_full_info_of_a_stream_overlooks_empty_reads() {
+    with_nodes(3, 1, async |nodes| {
+        nodes.ask(0, "XGROUP CREATE s g 0 MKSTREAM\r\nXGROUP CREATECONSUMER s g c").await;
+        let before = nodes.ask(0, "XINFO STREAM s FULL").await;
+        assert!(before.contains("seen-time"), "{before}");
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(nodes.ask(0, "XREADGROUP GROUP g c STREAMS s >").await, "*-1");
+        assert_ne!(nodes.ask(0, "XINFO STREAM s FULL").await, before, "an empty read is overlooked");
+    });
+}
+
 #[test]
 fn the_audit_log_names_the_databases_of_each_swap() {
     with_nodes(3, 1, async |nodes| {

@@ -114,6 +114,25 @@ fn known_fault_a_pop_that_is_on_its_way_takes_the_item_of_a_blocked_client() {
     });
 }
 
+// See Known faults: each node sends the pops of its own clients as soon as there are items enough.
+#[test]
+#[should_panic(expected = "the first client has got a later item")]
+fn known_fault_clients_of_different_nodes_take_the_items_of_one_push_in_any_order() {
+    with_nodes(3, 1, async |nodes| {
+        let leader = nodes.leader(0);
+        let slow = (leader + 1) % 3;
+        nodes.network.set_link_delay(&format!("m{leader}"), &format!("m{slow}"), APART);
+        let mut first = nodes.block(slow, "BLPOP q 0").await;
+        sleep(4 * APART).await;
+        let _second = nodes.block(leader, "BLPOP q 0").await;
+        assert_eq!(nodes.ask(leader, "RPUSH q item1 item2").await, ":2");
+        sleep(16 * APART).await;
+        let reply = first.pushes().await;
+        assert!(reply.contains("item"), "{reply}");
+        assert!(reply.ends_with("item1"), "the first client has got a later item");
+    });
+}
+
 #[test]
 fn a_client_of_several_keys_leaves_an_item_to_an_earlier_client() {
     with_nodes(3, 1, async |nodes| {
