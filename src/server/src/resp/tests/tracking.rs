@@ -131,6 +131,23 @@ fn a_script_invalidates_its_own_keys_only_if_its_client_may_have_cached_them() {
 }
 
 #[test]
+fn a_declared_key_is_tracked_only_if_its_script_reads_it_or_fails() {
+    with_port(1, async |port| {
+        let (mut cache, mut other) =
+            (RespTestClient::connect_and_track(&port, "").await, RespTestClient::connect(&port));
+        for script in [
+            "EVAL \"return redis.call('GET', KEYS[1])\" 2 read unread",
+            "EVAL_RO \"return redis.call('GET', KEYS[1])\" 2 read unread",
+            "EVAL_RO \"redis.call('GET', KEYS[1]) return redis.error_reply('no')\" 1 read",
+        ] {
+            assert!(!cache.run_tracked(script).await.contains("invalidate"), "{script}");
+            other.run_inline("MSET read 1 unread 1").await;
+            assert_eq!(cache.pushes().await, invalidate("read"), "{script}");
+        }
+    });
+}
+
+#[test]
 fn a_script_whose_reads_are_unknown_invalidates_everything() {
     with_port(1, async |port| {
         let mut cache = RespTestClient::connect_and_track(&port, "").await;
