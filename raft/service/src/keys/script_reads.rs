@@ -25,8 +25,9 @@ impl fmt::Debug for ScriptReadsListener {
 }
 
 impl Node {
-    /// Returns a node that calls `report` for each script that has not failed, before the script's reply is returned.
-    /// `report` gets the call and the keys that the script has read, or `None` if they are unknown.
+    /// Returns a node that calls `report` for each script, before the script's reply is returned. `report` gets the call
+    /// and the keys that the script has read, or `None` if they are unknown. For a script that has failed, it gets the
+    /// declared keys.
     pub fn reporting_script_reads(
         &self,
         report: impl Fn(&RedisCall, Option<ScriptKeyUse>) + Send + Sync + 'static,
@@ -55,6 +56,10 @@ impl KeysHandle<'_> {
                 *output = std::mem::replace(reply, RedisReply::Nil);
             } else if output.failure().is_none() {
                 listener.0(call, None);
+            } else {
+                // A client may cache an error that the script has chosen to return.
+                let reads = call.as_script().map_or_else(Vec::new, |script| script.keys.to_vec());
+                listener.0(call, Some(ScriptKeyUse { reads, changes: Vec::new() }));
             }
         }
     }

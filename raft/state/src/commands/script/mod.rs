@@ -452,8 +452,7 @@ impl ScriptScratchKeyspace {
         self.changes.extend(changes.take(REPORTED_CHANGES_MAX - self.changes.len()));
     }
 
-    /// Attaches the keys that the script has read to its reply. A failure stays as it is: others act on its kind, and
-    /// no client keeps it.
+    /// Attaches the keys that the script has read to its reply. A failure stays as it is: others act on its kind.
     fn attach_reads(&mut self, reply: RedisReply) -> RedisReply {
         let changes = std::mem::take(&mut self.changes);
         match self.reads.take().filter(|_| reply.failure().is_none()) {

@@ -250,7 +250,7 @@ impl ActiveTracking {
                     }
                 }
             }
-            if tracks_reads && (!call.is_write() || script.is_some()) {
+            if tracks_reads && !call.is_write() {
                 call.keys().for_each(|key| table.begin_read(self.id, key));
             }
             if script.is_some() {

@@ -318,18 +318,19 @@ impl TrackedKeys {
         }
     }
 
-    /// Registers the keys that a script has read, and invalidates those that have changed since it was sent.
+    /// Registers the keys that a script has read, and invalidates those that have changed since it was sent. If they are
+    /// unknown, its declared keys stand in for the clients that act only on names.
     fn add_script_reads(&mut self, id: TrackerId, call: &RedisCall, keys: Option<&[Bytes]>) {
         let tracker = self.trackers.get_mut(&id).expect("only its connection removes a tracker");
         if tracker.scripts.as_ref().is_some_and(|scripts| !scripts.is_tracked(call)) {
             return;
         }
-        let Some((keys, changes)) = keys.zip(tracker.scripts.as_ref().and_then(|it| self.changes.since(it))) else {
-            tracker.has_untracked_reads = true;
-            return;
-        };
+        let changes = tracker.scripts.as_ref().and_then(|it| self.changes.since(it));
+        tracker.has_untracked_reads |= keys.is_none() || changes.is_none();
+        let keys = keys.or(call.as_script().map(|script| script.keys)).unwrap_or_default();
         let read: BTreeSet<&[u8]> = keys.iter().map(|key| &key[..]).collect();
-        let missed = changes.filter(|key| read.contains(key.as_bytes()) && tracker.visible.contains(key));
+        let missed =
+            changes.into_iter().flatten().filter(|key| read.contains(key.as_bytes()) && tracker.visible.contains(key));
         let missed: BTreeSet<_> = missed.map(|key| (key.clone().into_bytes(), id)).collect();
         keys.iter().for_each(|key| self.begin_read(id, key));
         for entry in missed {
