@@ -191,6 +191,39 @@ fn the_reply_to_an_own_write_comes_with_its_invalidation() {
 }
 
 #[test]
+fn a_write_before_a_read_does_not_end_its_tracking() {
+    for shards in [1, 4] {
+        with_nodes(3, shards, async |nodes| {
+            for at in 0..3 {
+                let mut cache = RespTestClient::connect_and_track(&nodes.ports[at], "").await;
+                for (write, read) in [
+                    ("SET k 1", "GET k"),
+                    ("MSET a 1 b 1 c 1 k 1", "MULTI\r\nGET k\r\nEXEC"),
+                    ("SET k 1", "EVAL_RO \"return redis.call('GET', KEYS[1])\" 1 k"),
+                ] {
+                    nodes.ask(at, write).await;
+                    let replies = cache.run_tracked(read).await;
+                    assert!(replies.ends_with("$1 1") && !replies.contains("invalidate"), "{read}: {replies}");
+                    nodes.ask(at, "SET k 2").await;
+                    assert_eq!(cache.run_tracked("PING").await, format!("{} +PONG", invalidate("k")), "{read}");
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn the_invalidation_of_an_own_write_comes_before_a_later_read_of_its_key() {
+    with_port(3, async |port| {
+        let (mut cache, told) = (RespTestClient::connect_and_track(&port, "").await, invalidate("k"));
+        assert_eq!(cache.run_tracked("SET k 1\r\nGET k").await, "+OK $1 1");
+        assert_eq!(cache.run_tracked("SET k 2\r\nGET k").await, format!("+OK {told} $1 2"));
+        assert_eq!(cache.run_tracked("SET k 3\r\nGET k\r\nSET k 4").await, format!("+OK {told} $1 3 +OK {told}"));
+        assert_eq!(cache.run_tracked("GET k\r\nSET k 5\r\nPING").await, format!("$1 4 +OK {told} +PONG"));
+    });
+}
+
+#[test]
 fn an_invalidation_that_overtakes_its_reply_is_repeated() {
     with_port(1, async |port| {
         let mut other = RespTestClient::connect(&port);
@@ -314,16 +347,20 @@ fn no_cached_value_outlives_a_change() {
     with_port(2, async |port| {
         let (mut random, mut other) = (StdRng::seed_from_u64(1), RespTestClient::connect(&port));
         for options in ["", "NOLOOP", "BCAST NOLOOP"] {
-            let (mut client, mut cache) = (RespTestClient::connect_and_track(&port, options).await, BTreeMap::new());
+            let (mut client, mut cache) =
+                (RespTestClient::connect_and_track(&port, options).await, BTreeMap::<&str, String>::new());
             for _ in 0..12 {
                 let [own, read, written] = [(); 3].map(|()| ["a", "b"][random.random_range(0..2)]);
                 other.send(format!("INCR {written}\r\n")).await;
                 sleep(Duration::from_millis(random.random_range(0..3))).await;
                 cache.remove(own);
                 let replies = client.run_tracked(&format!("INCR {own}\r\nGET {read}")).await;
-                let value = replies.split(' ').skip(1).take_while(|word| *word != ">2").last().unwrap();
-                cache.insert(read, value.to_owned());
-                cache.retain(|key, _| !replies.contains(&format!(" $1 {key}")));
+                let words: Vec<&str> = replies.split(' ').collect();
+                let is_nil = |at: usize| words[at] == "_" && words[at - 1] != "invalidate";
+                let at = (1..words.len()).find(|at| words[*at].parse::<u64>().is_ok() || is_nil(*at)).unwrap();
+                cache.retain(|key, _| !words[..at].contains(key));
+                cache.insert(read, words[at].to_owned());
+                cache.retain(|key, _| !words[at..].contains(key));
                 other.pushes().await;
                 for (key, value) in &cache {
                     let stored = other.run_inline(&format!("GET {key}")).await.replace("$-1", "_");
