@@ -167,6 +167,8 @@ impl<'a> KeysHandle<'a> {
                 after = RequestError::NotApplied(_)
             )?;
 
+            self.inner.feed.note_write(request, &response.header);
+
             // Scripts may run several times before they commit, so what they publish is sent only now.
             if request.has_scripts() {
                 self.report_script_calls(&mut response.body);

@@ -63,7 +63,7 @@ pub(super) enum ClassifiedRedisCommand {
     Connection(Vec<Bytes>),
 }
 
-/// How often a pipeline lets blocked clients go first. Each time costs a commit, and they soon have all been served.
+/// How often a pipeline lets blocked clients go first, and how often invalidations. Each time costs a commit.
 const YIELDS_PER_PIPELINE_MAX: usize = 4;
 
 /// What has been fetched for a pipeline. Once is enough: all its requests arrived before.
@@ -89,6 +89,7 @@ impl RedisSession {
     ) -> Result<(), RedisClientDisconnected> {
         let mut fetched = FetchedCode::default();
         let (mut requests, mut yields_left) = (requests.peekable(), YIELDS_PER_PIPELINE_MAX);
+        let mut waits_left = YIELDS_PER_PIPELINE_MAX;
         loop {
             // Find out how the next command runs.
             let dispatch = if let Some(first) = classified.take() {
@@ -117,6 +118,12 @@ impl RedisSession {
                 yields_left -= 1;
                 self.execute_queued_calls(pipeline, wire).await?;
                 self.port.node.keys().let_waiters_go_first(keys).await;
+            }
+
+            if self.tracking.on.is_some() && 0 < waits_left && self.expect_invalidations(&dispatch) {
+                waits_left -= 1;
+                self.execute_queued_calls(pipeline, wire).await?;
+                Box::pin(self.finish_tracking(wire)).await;
             }
 
             // Commands on keys are only queued, so that many share a request. Any other runs the queue first.

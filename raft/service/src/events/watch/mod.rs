@@ -26,10 +26,11 @@ use futures_util::future::{BoxFuture, select_all};
 use parking_lot::Mutex;
 use steadfast_codec::types::{ClusterId, Database, ShardId};
 use steadfast_codec::{CollectMap, limits};
-use steadfast_raft::node::api::RequestRefusal;
+use steadfast_raft::node::api::{RequestRefusal, ResponseHeader};
 use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::replicas::LocalReplicas;
 use steadfast_raft::replica::history::{WatchEventCursor, WatchEventPage};
+use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::keyspace::event::KeyEvent;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
@@ -42,6 +43,7 @@ use self::lineage::{drained_reshard, first_cursor_of_child, leads_to};
 use self::position::{Cursors, format_position, parse_position};
 use self::reader::ShardEventReader;
 use self::remote::{HistoryMirror, HistoryRequest};
+use self::writes::RecentWrites;
 use super::EventsHandle;
 use crate::Node;
 
@@ -51,6 +53,7 @@ mod position;
 mod reader;
 pub(crate) mod remote;
 pub mod tail;
+mod writes;
 
 pub use reader::InvalidatedKeys;
 
@@ -62,6 +65,8 @@ pub(crate) struct ChangeFeed {
     backfills: Semaphore,
     /// Each watch holds a clone, so the count of references is the count of watches.
     watches: Arc<()>,
+    /// Each tail holds a clone.
+    writes: Arc<RecentWrites>,
 }
 
 impl ChangeFeed {
@@ -72,6 +77,14 @@ impl ChangeFeed {
             mirrors: Mutex::default(),
             backfills: Semaphore::new(limits::WATCH_BACKFILLS_MAX),
             watches: Arc::default(),
+            writes: Arc::default(),
+        }
+    }
+
+    /// Tells the tails, if there are any, of a write that this node is about to acknowledge.
+    pub(crate) fn note_write(&self, request: &WriteRequest, header: &ResponseHeader) {
+        if 1 < Arc::strong_count(&self.writes) {
+            self.writes.note(request, header);
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, ShardId};
+use steadfast_codec::types::{Key, Revision, ShardId};
 use steadfast_raft::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
 use steadfast_state::commands::key::delete::DELPREFIX;
 use tokio::time::{sleep, timeout};
@@ -33,13 +33,15 @@ pub(super) struct ShardEventReader {
     pub(super) shard: ShardId,
     /// All events before this cursor have been passed on.
     pub(super) cursor: WatchEventCursor,
+    /// The revision of the last event that was passed on as [`InvalidatedKeys`].
+    pub(super) revision: Revision,
     /// Keeps the shard's mirror running while no local replica is usable.
     mirror: Option<Arc<HistoryMirror>>,
 }
 
 impl ShardEventReader {
     pub(super) fn new(shard: ShardId, cursor: WatchEventCursor) -> Self {
-        Self { shard, cursor, mirror: None }
+        Self { shard, cursor, revision: Revision(0), mirror: None }
     }
 
     /// Whether all events of a shard that has been split or merged have been passed on.
@@ -94,6 +96,7 @@ impl ShardEventReader {
         }
         let (mut keys, mut flushed) = (Vec::new(), Vec::new());
         while let Some(event) = page.pop() {
+            self.revision = event.revision;
             if event.operation == DELPREFIX.name { &mut flushed } else { &mut keys }.push(event.key);
         }
         InvalidatedKeys::Some { keys, flushed }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, join3};
 use parking_lot::Mutex;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{Revision, ShardId};
 use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::replica::history::WatchEventCursor;
@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::reader::ShardEventReader;
 use super::remote::HistoryRequest;
+use super::writes::{RecentWrite, RecentWrites};
 use super::{ChangeFeed, InvalidatedKeys};
 use crate::events::EventsHandle;
 
@@ -44,6 +45,9 @@ pub struct InvalidationFeed {
     reported: Mutex<BTreeMap<ShardId, Arc<watch::LatestValueSender<WatchEventCursor>>>>,
     /// Every change that was acknowledged before this time has been reported.
     confirmed_at: Mutex<Instant>,
+    /// For each shard, the revision of the last event that has been reported.
+    revisions: Mutex<BTreeMap<ShardId, Revision>>,
+    writes: Arc<RecentWrites>,
 }
 
 impl EventsHandle<'_> {
@@ -52,8 +56,8 @@ impl EventsHandle<'_> {
     pub fn tail_changes(self) -> Result<InvalidationFeed, RequestRefusal> {
         self.inner.replicas.all_data_shard_ids_in_cluster()?;
         let feed = Arc::clone(&self.inner.feed);
-        let confirmed_at = Mutex::new(Instant::now());
-        Ok(InvalidationFeed { feed, reported: Mutex::default(), confirmed_at })
+        let (confirmed_at, writes) = (Mutex::new(Instant::now()), Arc::clone(&feed.writes));
+        Ok(InvalidationFeed { feed, reported: Mutex::default(), confirmed_at, revisions: Mutex::default(), writes })
     }
 }
 
@@ -85,6 +89,24 @@ impl InvalidationFeed {
             };
             timeout_at(deadline, join_all(heads.into_iter().map(reach))).await.is_ok_and(|all| !all.contains(&false))
         })
+    }
+
+    /// Whether this node has acknowledged a write of `key` that may be yet to report. This is only a hint.
+    pub fn is_behind_on_key(&self, key: &[u8]) -> bool {
+        self.writes.last_of_key(key).is_some_and(|write| self.is_behind_on(write))
+    }
+
+    /// Does the same for the writes of all keys.
+    pub fn is_behind(&self) -> bool {
+        self.writes.last_of_each_shard().into_iter().any(|write| self.is_behind_on(write))
+    }
+
+    fn is_behind_on(&self, write: RecentWrite) -> bool {
+        let confirmed_at = *self.confirmed_at.lock();
+        // After a longer silence, all keys have been reported.
+        confirmed_at <= write.acknowledged_at
+            && confirmed_at.elapsed() < SILENCE_MAX
+            && self.revisions.lock().get(&write.shard).is_none_or(|reported| *reported < write.revision)
     }
 
     fn reported_of(&self, shard: ShardId) -> Arc<watch::LatestValueSender<WatchEventCursor>> {
@@ -131,9 +153,11 @@ impl InvalidationFeed {
         reported.send_replace(reader.cursor);
         while !reader.is_drained() {
             report(reader.next_changes(&self.feed).await);
+            self.revisions.lock().insert(shard, reader.revision);
             reported.send_replace(reader.cursor);
             yield_now().await;
         }
+        self.revisions.lock().remove(&shard);
         let table = self.feed.ctx.routing_table();
         self.reported.lock().retain(|shard, _| table.cluster_map().present_or_past_shard(*shard).is_some());
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
+use std::hash::{DefaultHasher, Hasher};
 use std::mem::take;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
@@ -70,8 +71,11 @@ pub(crate) struct ActiveTracking {
     pub(in crate::resp) mode: TrackingMode,
     pub(in crate::resp) is_noloop: bool,
     pub(in crate::resp) caching: CachingException,
-    /// The slots that the client has written to since its last replies. `None` stands for all.
+    /// The slots whose invalidations the next replies wait for, above all those that the client has written to. `None`
+    /// stands for all.
     written: BTreeSet<Option<Slot>>,
+    /// The hashes of the keys that the client has written since its last replies.
+    written_keys: BTreeSet<u64>,
 }
 
 /// Whether `CLIENT CACHING` reverses the mode's default.
@@ -113,6 +117,7 @@ impl ConnectionTracking {
                     is_noloop,
                     caching,
                     written,
+                    written_keys: BTreeSet::new(),
                 }));
                 // Only so that earlier writes cause no invalidations: a shard out of reach invalidates everything.
                 on.tail.catch_up(&|_| true).await;
@@ -239,6 +244,30 @@ impl ActiveTracking {
         }
     }
 
+    /// Whether the calls of one command will track a key whose invalidation by an earlier write is still to come. If so,
+    /// [`Self::after_writes`] waits for it.
+    pub(super) fn expect_invalidations<'a>(&mut self, calls: impl IntoIterator<Item = &'a RedisCall>) -> bool {
+        if !self.tracks_reads(self.caching == CachingException::ForNextCommand) {
+            return false;
+        }
+        let mut is_expected = false;
+        for key in calls.into_iter().filter(|call| !call.changes_data()).flat_map(RedisCall::keys) {
+            if self.written_keys.contains(&hash_key(key)) || self.tail.is_behind_on_key(key) {
+                self.written.insert(Some(Slot::for_key_bytes(key)));
+                is_expected = true;
+            }
+        }
+        is_expected
+    }
+
+    /// Does the same for the earlier writes of all keys.
+    pub(super) fn expect_all_invalidations(&mut self) -> bool {
+        if self.tail.is_behind() {
+            self.written.insert(None);
+        }
+        !self.written.is_empty()
+    }
+
     fn register<'a>(&mut self, calls: impl IntoIterator<Item = &'a RedisCall>, tracks_reads: bool) {
         let mut table = self.port.tracking.lock();
         for call in calls {
@@ -260,6 +289,7 @@ impl ActiveTracking {
                 // A script may write keys that it does not name.
                 self.written.extend(call.as_script().map(|_| None));
                 self.written.extend(call.keys().map(|key| Some(Slot::for_key_bytes(key))));
+                self.written_keys.extend(call.keys().map(hash_key));
             }
             if self.is_noloop && may_prove_change(call) {
                 call.keys().for_each(|key| table.begin_write(self.id, key));
@@ -279,6 +309,7 @@ impl ActiveTracking {
     /// Waits for the invalidations that the client's writes cause, before the replies to the writes are sent.
     pub(in crate::resp) async fn after_writes(&mut self) {
         let written = take(&mut self.written);
+        self.written_keys.clear();
         if written.is_empty() {
             return;
         }
@@ -299,6 +330,12 @@ impl Drop for ActiveTracking {
         self.client.lock_details().tracking_redirect = None;
         self.port.tracking.lock().remove_tracker(self.id);
     }
+}
+
+fn hash_key(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish()
 }
 
 /// Checks that no key would match two prefixes, as Redis does, and that they are not too many.
