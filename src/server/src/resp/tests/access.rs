@@ -327,6 +327,7 @@ fn tracking_tells_nothing_of_other_databases_or_of_keys_that_a_user_may_not_read
             let mut ada = RespTestClient::connect_and_log_in(&port, "ada pw").await;
             ada.run_tracked(&format!("HELLO 3\r\nCLIENT TRACKING ON {options}\r\nGET app:k")).await;
             assert_eq!(admin.run_inline("SELECT 1\r\nSET app:k 1\r\nFLUSHDB\r\nSELECT 0").await, "+OK +OK +OK +OK");
+            assert_eq!(admin.run_inline("SELECT 2\r\nFLUSHDB\r\nSELECT 0").await, "+OK +OK +OK");
             assert_eq!(ada.pushes().await, "", "{options}");
             admin.run_inline("SET app:k 1").await;
             assert_eq!(ada.pushes().await, invalidate, "{options}");

@@ -174,6 +174,19 @@ fn a_gap_in_the_history_invalidates_everything() {
 }
 
 #[test]
+fn a_flush_that_deletes_nothing_invalidates_everything_at_every_node() {
+    with_nodes(3, 2, async |nodes| {
+        for (at, flush) in ["FLUSHALL", "FLUSHDB", "FLUSHALL ASYNC"].into_iter().enumerate() {
+            let mut cache = RespTestClient::connect_and_track(&nodes.ports[at], "").await;
+            assert_eq!(cache.run_tracked("GET k").await, "_");
+            assert_eq!(nodes.ask(0, flush).await, "+OK");
+            assert_eq!(nodes.ports[at].tracking.counts(), [1, 0, 0, 0]);
+            assert_eq!(cache.pushes().await, format!("{FLUSH} {}", invalidate("k")));
+        }
+    });
+}
+
+#[test]
 fn the_reply_to_an_own_write_comes_with_its_invalidation() {
     with_port(3, async |port| {
         let mut cache = RespTestClient::connect_and_track(&port, "").await;
