@@ -31,6 +31,10 @@ impl RedisPortState {
             ClientQuestion::Kill { caller, args } => clients.kill(&args, ids, caller).ok()?.to_bytes(),
             ClientQuestion::Unblock { args } => clients.unblock(&args, ids).ok()?.to_bytes(),
             ClientQuestion::Pause { args } => self.pause.change(&args).ok()?.to_bytes(),
+            ClientQuestion::EmptyFlush { db } => {
+                self.tracking.report_empty_flush(db);
+                Bytes::new()
+            }
             ClientQuestion::Deliver { deliveries } => {
                 let receive = |it| self.redirects.receive(it, |id| clients.find(id, ids));
                 deliveries.into_iter().map(receive).collect::<Vec<_>>().to_bytes()

@@ -6,6 +6,7 @@
 //!                1 | 3 | args                whether CLIENT UNBLOCK has woken one, flag
 //!                1 | 4 | deliveries          a receipt for each
 //!                1 | 5 | args                nothing; CLIENT PAUSE, or CLIENT UNPAUSE without args
+//!                1 | 6 | option db u8        nothing; a flush has deleted no key. Since 0.6
 //! ```
 
 use std::time::Duration;
@@ -29,6 +30,7 @@ pub(super) enum ClientQuestion {
     Unblock { args: Vec<Bytes> },
     Deliver { deliveries: Vec<Delivery> },
     Pause { args: Vec<Bytes> },
+    EmptyFlush { db: Option<u8> },
 }
 
 /// `CLIENT TRACKING` invalidations for a client of another node. An empty delivery shows that `REDIRECT` still works.
@@ -71,6 +73,7 @@ layout!(enum ClientQuestion, "question about clients" {
     3 => Unblock { args: LIST32 },
     4 => Deliver { deliveries },
     5 => Pause { args: LIST32 },
+    6 => EmptyFlush { db },
 });
 layout!(struct Delivery { redirect, receiver, stage, invalidations });
 layout!(struct RedirectId { reader, serial });
@@ -111,6 +114,7 @@ mod tests {
             (ClientQuestion::List { args: vec![] }, "01 01 00000000"),
             (ClientQuestion::Kill { caller: 7, args: vec!["a".into()] }, "01 02 0000000000000007 00000001 00000001 61"),
             (ClientQuestion::Unblock { args: vec!["1".into()] }, "01 03 00000001 00000001 31"),
+            (ClientQuestion::EmptyFlush { db: Some(2) }, "01 06 01 02"),
             (
                 ClientQuestion::Deliver { deliveries: vec![delivery] },
                 &format!("01 04 0001 {ids} 01 01 0001 61 00 00000001 01 00000001 70 00000001 6b"),

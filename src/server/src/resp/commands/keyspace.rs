@@ -1,5 +1,7 @@
 //! Commands about all keys: `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL`, and those about the keys of a slot.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use steadfast_codec::types::{Database, Slot};
 use steadfast_codec::{SlotSet, limits};
@@ -12,15 +14,18 @@ use steadfast_state::commands::key::keyspace::{KeyScanArgs, check_flush_args};
 use steadfast_state::commands::key::rename::parse_swapped;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::resp::command::{ConnectionCommandContext, RespHandlerResult};
 use crate::resp::port::RedisPortState;
+use crate::resp::question::ClientQuestion;
 use crate::resp::reply::{count_reply, read_error_reply, request_error_reply, text_reply};
 
 /// Most keys that `KEYS` collects and sorts, and their bytes. More are [streamed](crate::resp::stream).
 const KEYS_MAX: usize = 100_000;
 const KEYS_BYTES_MAX: usize = limits::REPLY_BYTES_MAX;
+/// How long a flush that has deleted nothing waits for the other nodes to hear of it. No cache is stale if they do not.
+const EMPTY_FLUSH_WAIT_MAX: Duration = Duration::from_millis(100);
 
 pub(super) async fn count_keys(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let port = &it.session.port;
@@ -37,8 +42,15 @@ pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerR
 
 pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     check_flush_args(it.args)?;
-    it.session.port.sync_groups().await?;
-    flush_keys(&it.session.port, db).await.map(|()| RedisReply::Done)
+    let port = &it.session.port;
+    port.sync_groups().await?;
+    if flush_keys(port, db).await? == 0 {
+        let db = db.map(Database::number);
+        port.tracking.report_empty_flush(db);
+        let question = ClientQuestion::EmptyFlush { db };
+        let _answers = timeout(EMPTY_FLUSH_WAIT_MAX, port.ask_peers::<()>(&question)).await;
+    }
+    Ok(RedisReply::Done)
 }
 
 pub(super) async fn swap_databases(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -52,11 +64,11 @@ pub(super) async fn swap_databases(it: ConnectionCommandContext<'_>) -> RespHand
     reply.failure().cloned().map_or(Ok(RedisReply::Done), Err)
 }
 
-/// Empties one database, or else all. It does not check permissions.
-pub(crate) async fn flush_keys(port: &RedisPortState, db: Option<Database>) -> Result<(), Failure> {
+/// Empties one database, or else all, and returns how many keys it has deleted. It does not check permissions.
+pub(crate) async fn flush_keys(port: &RedisPortState, db: Option<Database>) -> Result<u64, Failure> {
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
     let why = match port.node.keys().delete_prefix(db, &Bytes::new(), deadline).await {
-        Ok(done) if done.complete => return Ok(()),
+        Ok(done) if done.complete => return Ok(done.deleted),
         Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
         Err(DeletePrefixError::NotApplied(error)) => return Err(request_error_reply(&error)),
         Err(DeletePrefixError::Interrupted(error)) => error.to_string(),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join;
 use parking_lot::{Mutex, MutexGuard};
-use steadfast_codec::types::Key;
+use steadfast_codec::types::{Database, Key};
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_service::Node;
 use steadfast_service::events::watch::InvalidatedKeys;
@@ -113,6 +113,22 @@ impl TrackingTable {
     pub(in crate::resp) fn counts(&self) -> [usize; 4] {
         let keys = self.lock();
         [keys.trackers.len(), keys.read_keys, keys.reads.len(), keys.prefixes.len()]
+    }
+
+    /// Invalidates all keys after a flush that has deleted nothing, and so has no events. `db` is the number of its
+    /// database, or `None` for all. Only those hear of it who may know of all keys there.
+    pub(in crate::resp) fn report_empty_flush(&self, db: Option<u8>) {
+        let flushed = Database::all().filter(|it| db.is_none_or(|db| db == it.number()));
+        let nameless: Vec<_> = flushed.filter_map(|db| Key::new(db, Bytes::new()).ok()).collect();
+        let (mut table, mut spared) = (self.lock(), BTreeSet::new());
+        for (id, tracker) in &mut table.trackers {
+            if nameless.iter().any(|key| tracker.visible.contains(key)) {
+                tracker.invalidate_all();
+            } else {
+                spared.insert(*id);
+            }
+        }
+        table.invalidate_by_name(&spared);
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, TrackedKeys> {
@@ -425,15 +441,20 @@ impl TrackedKeys {
         self.trackers.values_mut().filter(|it| may_know(it)).for_each(Tracker::invalidate_all);
     }
 
-    /// Invalidates all keys, because changes may have been missed. Some clients act only on names, so a key is either
-    /// named or stays in the table.
+    /// Invalidates all keys, because changes may have been missed.
     pub(super) fn invalidate_after_gap(&mut self) {
         self.invalidate_all();
+        self.invalidate_by_name(&BTreeSet::new());
+    }
+
+    /// Names the keys of all but the `spared` trackers. Some clients act only on names, so a key that is not named stays
+    /// in the table.
+    fn invalidate_by_name(&mut self, spared: &BTreeSet<TrackerId>) {
         let mut named_bytes = BTreeMap::new();
         let fits = |(key, id): &&(Bytes, TrackerId)| {
             let bytes = named_bytes.entry(*id).or_insert(0);
             *bytes += key.len() + KEY_OVERHEAD_BYTES;
-            *bytes <= INBOX_BYTES_MAX
+            *bytes <= INBOX_BYTES_MAX && !spared.contains(id)
         };
         let named: Vec<_> = self.reads.iter().filter(fits).cloned().collect();
         named.iter().for_each(|(key, id)| self.invalidate_for(*id, key));
