@@ -527,6 +527,33 @@ fn a_resumed_import_keeps_what_was_written_after_its_lines_were_sent() {
 }
 
 #[test]
+fn a_resumed_import_has_the_user_decide_on_keys_that_a_flush_may_have_deleted() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    let [port, ..] = crate::redis::open_redis_ports(&mut cluster);
+    let folder = cluster.root.path();
+    let run = |words: &str| run_cli(&cluster.nodes[0], &Vec::from_iter(words.split(' ')), folder);
+    std::fs::write(folder.join("keys"), key_lines(3)).expect("it can be written");
+    let relay = format!("http://{}", relay_that_loses_an_answer(cluster.nodes[0].http, "\"stored\":3,"));
+    for (import, choice, code, value) in
+        [("import keys", "skip", 10, None), ("import keys --if-absent", "store", 0, Some(&b"1"[..]))]
+    {
+        let cut =
+            Command::new(PROGRAM).args(import.split(' ')).args(["--endpoint", &relay]).current_dir(folder).output();
+        assert_eq!(cut.expect("the program starts").status.code(), Some(7));
+        assert!(crate::redis::RedisTextClient::connect(port).run_command("FLUSHALL").contains("OK"));
+        expect_success(&run("put k00002 newer"));
+        let stopped = run(&format!("{import} --resume"));
+        assert_eq!(cluster.get(0, "k00001"), None, "{import}");
+        let said = String::from_utf8_lossy(&stopped.stderr);
+        assert!(stopped.status.code() == Some(9) && said.contains("k00001") && said.contains("--in-doubt"), "{said}");
+        assert_eq!(run(&format!("{import} --resume --in-doubt {choice}")).status.code(), Some(code));
+        assert_eq!(cluster.get(0, "k00001").as_deref(), value);
+        assert_eq!(cluster.get(0, "k00002").as_deref(), Some(&b"newer"[..]));
+        expect_success(&run("del k00002"));
+    }
+}
+
+#[test]
 fn a_resumed_scan_keeps_a_newer_write_to_a_key_that_now_comes_later() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
     let [port, ..] = crate::redis::open_redis_ports(&mut cluster);

@@ -10,7 +10,7 @@ use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::modifiers::{IdempotencyKey, WriteModifiers};
 use steadfast_state::entry::call::RedisReply;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::listener::MemoryReservation;
@@ -77,12 +77,25 @@ fn continued_hash_expires_although_its_first_lines_have_left_no_key() {
     });
 }
 
-async fn send_import(node: &Node, first_line: u64, (name, value): (&str, &str), lines: &[&str]) -> Response {
+async fn try_import(
+    node: &Node,
+    query: &str,
+    (name, value): (&str, &str),
+    body: Body,
+) -> Result<Response, ImportFailure> {
     let phase = tokio::sync::watch::Sender::default();
-    let request = Request::post(format!("/v1/import?first_line={first_line}")).header("content-type", NDJSON);
-    let request = request.header(name, value).body((lines.join("\n") + "\n").into()).unwrap();
+    let request = Request::post(format!("/v1/import?{query}")).header("content-type", NDJSON);
+    let request = request.header(name, value).body(body).unwrap();
     let draining = DrainSignal::new(phase.subscribe(), None);
-    Box::pin(run_import(node, draining, ClientMemoryBudget::new(0), request)).await.unwrap()
+    Box::pin(run_import(node, draining, ClientMemoryBudget::new(0), request)).await
+}
+
+fn text_of(lines: &[&str]) -> String {
+    lines.join("\n") + "\n"
+}
+
+async fn send_import(node: &Node, first_line: u64, header: (&str, &str), lines: &[&str]) -> Response {
+    try_import(node, &format!("first_line={first_line}"), header, text_of(lines).into()).await.unwrap()
 }
 
 async fn run_command(node: &Node, command: &'static str) -> RedisReply {
@@ -171,7 +184,7 @@ fn an_idempotency_key_makes_no_import_fail_and_leaves_room_for_other_records() {
         let line_of = |number| format!(r#"{{"key": "k{number}", "value": "v"}}"#);
         let lines = Vec::from_iter((0..2_000).map(line_of));
         let lines = Vec::from_iter(lines.iter().map(String::as_str));
-        for (key, count, why) in [("few", 3, None), ("", 3, Some("bad-key")), ("many", 2_000, Some("no-room"))] {
+        for (key, count, why) in [("few", 3, None), ("", 3, Some("bad-key")), ("many", 2_000, None)] {
             let response = send_import(&node, 2, ("idempotency-key", key), &lines[..count]).await;
             assert_eq!(response.headers().get("steadfast-import-unrecorded").map(|it| it.to_str().unwrap()), why);
         }
@@ -182,52 +195,120 @@ fn an_idempotency_key_makes_no_import_fail_and_leaves_room_for_other_records() {
     });
 }
 
-/// Runs `test` with a node that keeps idempotency records for 10 s, once an import with the idempotency key `filler` has
-/// taken all room for those of imports.
-fn without_room_for_records(filler: &str, test: impl AsyncFnOnce(Node)) {
-    let idempotency_ttl = Duration::from_secs(10);
-    let settings = NodeTuning { memory_bytes_max: Some(1 << 20), idempotency_ttl, ..NodeTuning::default() };
+const JOB: (&str, &str) = ("idempotency-key", "job");
+
+/// Runs `test` once another import has taken all room for the records of single keys. They expire after a minute.
+fn without_room_for_records(test: impl AsyncFnOnce(Node)) {
+    let idempotency_ttl = Duration::from_secs(60);
+    let settings = NodeTuning { memory_bytes_max: Some(2 << 20), idempotency_ttl, ..NodeTuning::default() };
     crate::resp::tests::with_configured_node(1, Default::default(), settings, async |node| {
-        let lines = Vec::from_iter((0..300).map(|number| format!(r#"{{"key": "k{number}", "value": "v"}}"#)));
-        let lines = Vec::from_iter(lines.iter().map(String::as_str));
-        let response = send_import(&node, 2, ("idempotency-key", filler), &lines).await;
-        assert_eq!(response.headers()["steadfast-import-unrecorded"], "no-room");
+        let lines = Vec::from_iter((0..600).map(|number| format!(r#"{{"key": "k{number}", "value": "v"}}"#)));
+        send_import(&node, 2, ("idempotency-key", "other"), &Vec::from_iter(lines.iter().map(String::as_str))).await;
         test(node).await;
     });
 }
 
-/// Imports the key `plain`, and returns what the response says of keys without a record.
-async fn import_plain(node: &Node, idempotency_key: &str) -> Option<HeaderValue> {
-    let response = send_import(node, 2, ("idempotency-key", idempotency_key), &LINES_OF_EACH_KIND[..1]).await;
-    response.headers().get("steadfast-import-unrecorded").cloned()
+/// Makes the only shard forget which keys it has removed so far.
+async fn forget_removals(node: &Node) {
+    for round in 0..40 {
+        for (name, copies) in [("MSET", 2), ("DEL", 1)] {
+            let words = (0..1_000).flat_map(|number| vec![Bytes::from(format!("{round}/{number}")); copies]);
+            let call = node.commands().parse_call(Database::ZERO, name.as_bytes(), words.collect());
+            let (mut calls, deadline) = (vec![call.unwrap()], Instant::now() + limits::TIMEOUT_MAX);
+            node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await.unwrap();
+        }
+    }
+}
+
+/// Has an import of [`JOB`] store `lines`, and then end as if its node had died.
+async fn interrupt_import(node: &Node, first_line: u64, lines: &[&str]) {
+    let chunks = stream::iter([Ok::<_, std::io::Error>(Bytes::from(text_of(lines)))]).chain(stream::pending());
+    let query = format!("first_line={first_line}&timeout=5s");
+    let import = try_import(node, &query, JOB, Body::from_stream(chunks));
+    assert!(timeout(Duration::from_secs(3), import).await.is_err(), "it waits for more lines");
+}
+
+/// Returns the code of the error with which an import of [`JOB`] ends, if it has one.
+async fn error_of_import(node: &Node, first_line: u64, lines: &[&str]) -> Option<String> {
+    let sent = try_import(node, &format!("first_line={first_line}"), JOB, text_of(lines).into()).await;
+    sent.err().map(|failure| failure.problem.code)
 }
 
 #[test]
-fn a_repeated_import_that_finds_room_says_that_its_first_attempt_found_none() {
-    for filler in ["other", "job"] {
-        without_room_for_records(filler, async |node| {
-            sleep(Duration::from_secs(6)).await;
-            assert!(import_plain(&node, "job").await.is_some());
-            // The filler's records expire meanwhile.
-            sleep(Duration::from_secs(6)).await;
-            run_command(&node, "SET plain newer").await;
-            assert_eq!(import_plain(&node, "job").await, Some(HeaderValue::from_static("earlier")), "{filler}");
-            for _ in 0..2 {
-                assert_eq!(import_plain(&node, "unrelated").await, None);
-            }
+fn a_repeated_import_stores_no_key_again_that_got_no_record() {
+    // In the second case the repeat finds room.
+    for seconds in [0, 40] {
+        without_room_for_records(async |node| {
+            sleep(Duration::from_secs(seconds)).await;
+            send_import(&node, 2, JOB, &LINES_OF_EACH_KIND).await;
+            sleep(Duration::from_secs(seconds)).await;
+            assert_newer_writes_outlast(&node, send_import(&node, 2, JOB, &LINES_OF_EACH_KIND)).await;
+            run_command(&node, "DEL plain timed set list").await;
+            forget_removals(&node).await;
+            send_import(&node, 2, JOB, &LINES_OF_EACH_KIND).await;
+            let count = node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await;
+            assert_eq!(count, Ok(600), "a deleted key stays deleted");
         });
     }
 }
 
-// See Known faults.
 #[test]
-#[should_panic(expected = "a repeat keeps a newer write")]
-fn known_fault_a_repeated_import_stores_a_key_without_a_record_again() {
-    without_room_for_records("other", async |node| {
-        import_plain(&node, "job").await;
+fn the_repeat_of_an_interrupted_import_without_records_stores_only_the_rest() {
+    without_room_for_records(async |node| {
+        interrupt_import(&node, 2, &LINES_OF_EACH_KIND[..4]).await;
         run_command(&node, "SET plain newer").await;
-        import_plain(&node, "job").await;
-        assert_eq!(run_command(&node, "STRLEN plain").await, RedisReply::Integer(5), "a repeat keeps a newer write");
+        run_command(&node, "DEL timed").await;
+        send_import(&node, 2, JOB, &LINES_OF_EACH_KIND).await;
+        for (command, length) in [("STRLEN plain", 5), ("EXISTS timed", 0), ("SCARD set", 1), ("LLEN list", 2)] {
+            assert_eq!(run_command(&node, command).await, RedisReply::Integer(length), "{command}");
+        }
+    });
+}
+
+#[test]
+fn a_repeated_import_fails_over_a_key_that_may_have_been_deleted() {
+    without_room_for_records(async |node| {
+        interrupt_import(&node, 2, &LINES_OF_EACH_KIND[..2]).await;
+        run_command(&node, "DEL timed").await;
+        forget_removals(&node).await;
+        for _ in 0..2 {
+            assert_eq!(error_of_import(&node, 2, &LINES_OF_EACH_KIND).await.as_deref(), Some("outcome-unknown"));
+            assert_eq!(run_command(&node, "EXISTS timed").await, RedisReply::Integer(0));
+        }
+    });
+}
+
+#[test]
+fn imports_without_records_may_share_an_idempotency_key_unless_they_cannot_be_told_apart() {
+    without_room_for_records(async |node| {
+        let [plain, timed, set, ..] = LINES_OF_EACH_KIND;
+        let (other, reused) = (r#"{"key": "plain", "value": "22"}"#, Some("idempotency-key-reused"));
+        for (first_line, lines, error, length) in [
+            (1, &[plain, timed, set][..], None, 8),
+            // The job's next import, its second part, and a repeat of the first import.
+            (1, &[other, timed][..], None, 2),
+            (3, &[r#"{"key": "plain", "value": "333"}"#][..], None, 3),
+            (1, &[plain, timed, set][..], None, 3),
+            // One that begins as the first did, and one that may be the rest of either.
+            (1, &[plain, set, other][..], reused, 3),
+            (3, &[other][..], reused, 3),
+        ] {
+            assert_eq!(error_of_import(&node, first_line, lines).await.as_deref(), error, "{lines:?}");
+            assert_eq!(run_command(&node, "STRLEN plain").await, RedisReply::Integer(length), "{lines:?}");
+        }
+    });
+}
+
+#[test]
+fn an_import_without_records_goes_on_from_the_line_that_its_error_names() {
+    without_room_for_records(async |node| {
+        let [plain, timed, set, ..] = LINES_OF_EACH_KIND;
+        assert_eq!(error_of_import(&node, 1, &[plain, timed, "[]"]).await.as_deref(), Some("bad-line"));
+        send_import(&node, 3, JOB, &[set]).await;
+        run_command(&node, "SADD set newer").await;
+        assert_eq!(error_of_import(&node, 3, &[set]).await, None);
+        assert_eq!(error_of_import(&node, 1, &[plain, timed, set]).await.as_deref(), Some("idempotency-key-reused"));
+        assert_eq!(run_command(&node, "SCARD set").await, RedisReply::Integer(2));
     });
 }
 
@@ -256,26 +337,21 @@ fn a_resent_part_keeps_and_names_the_keys_of_a_shard_whose_revision_is_unknown()
         run_command(&node, "SET plain newer").await;
         let doubts = doubts_of_resent(&node, "{}", &LINES_OF_EACH_KIND[..1]).await;
         assert_eq!(run_command(&node, "STRLEN plain").await, RedisReply::Integer(5));
-        assert_eq!(doubts, json!({ "kept": ["plain"], "stored": [] }));
+        assert_eq!(doubts, json!({ "removed": [], "undecided": ["plain"] }));
     });
 }
 
 #[test]
-fn a_resent_part_names_a_key_whose_deletion_the_shard_may_have_forgotten() {
+fn a_resent_part_leaves_out_and_names_a_key_whose_deletion_the_shard_may_have_forgotten() {
     crate::resp::tests::with_node(1, async |node| {
         let revisions = present_revisions(&node).await;
-        let doubts = doubts_of_resent(&node, &revisions, &LINES_OF_EACH_KIND[..1]).await;
-        assert_eq!(doubts, json!({ "kept": [], "stored": [] }));
-        for round in 0..20 {
-            for (name, copies) in [("MSET", 2), ("DEL", 1)] {
-                let words = (0..1_000).flat_map(|number| vec![Bytes::from(format!("{round}/{number}")); copies]);
-                let call = node.commands().parse_call(Database::ZERO, name.as_bytes(), words.collect());
-                let (mut calls, deadline) = (vec![call.unwrap()], Instant::now() + limits::TIMEOUT_MAX);
-                node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await.unwrap();
-            }
-        }
+        let none = doubts_of_resent(&node, &revisions, &LINES_OF_EACH_KIND[1..2]).await;
+        run_command(&node, "DEL timed").await;
+        forget_removals(&node).await;
         let doubts = doubts_of_resent(&node, &revisions, &LINES_OF_EACH_KIND[1..2]).await;
-        assert_eq!(doubts, json!({ "kept": [], "stored": ["timed"] }));
+        assert_eq!(run_command(&node, "EXISTS timed").await, RedisReply::Integer(0));
+        assert_eq!(none, json!({ "removed": [], "undecided": [] }));
+        assert_eq!(doubts, json!({ "removed": [], "undecided": ["timed"] }));
     });
 }
 
