@@ -10,7 +10,7 @@ use super::answer::{header_number, read_limited_body};
 use super::error::root_cause;
 use super::kv::Consistency;
 use super::{ApiRequest, ApiResponse, Client, ClientError, RESPONSE_GRACE, SyncBoxFuture, append_query_parameter};
-use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, ImportPart, NDJSON, ResentImportAnswer};
+use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, ImportPart, ImportResend, NDJSON, ResentImportAnswer};
 use crate::api::header;
 use crate::api::key::to_key64;
 
@@ -112,16 +112,18 @@ impl Client {
         Ok(answer.headers.get(header::IMPORT_SINCE).and_then(|it| it.to_str().ok()).map(str::to_owned))
     }
 
-    /// Like [`Client::import_part`], but keeps the keys that have been written since the shards had `revisions`.
+    /// Like [`Client::import_part`], but keeps the keys that have been written since it was first sent.
     #[doc(hidden)]
     pub async fn import_part_again(
         &self,
         lines: Bytes,
         first_line: u64,
-        revisions: &str,
+        resend: ImportResend<'_>,
         part: ImportPart,
     ) -> Result<ResentImportAnswer, ClientError> {
-        let call = import_request(import_target(first_line, false), lines).with_header(header::IMPORT_SINCE, revisions);
+        let call = import_request(import_target(first_line, resend.if_absent), lines)
+            .with_header(header::IMPORT_SINCE, resend.revisions)
+            .with_header(header::IMPORT_IN_DOUBT, if resend.stores_undecided { "store" } else { "skip" });
         self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
     }
 

@@ -8,10 +8,10 @@ use steadfast_codec::types::{Key, Revision, Slot, TtlMs};
 use steadfast_codec::{Encode, Feature, limits};
 use steadfast_lua::library::called_function;
 use steadfast_lua::sha1_hex;
-use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
+use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::routing::sessions::check_not_refused;
 use steadfast_state::commands::CommandSpec;
-use steadfast_state::entry::call::LookupMode;
+use steadfast_state::entry::call::{LookupMode, RedisCall, RedisReply};
 use steadfast_state::entry::modifiers::{Idempotency, IdempotencyError, KeyOwner, RequestModifiers};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
@@ -101,32 +101,46 @@ impl Node {
         Ok(key.for_part(self.caller_identity()?.as_bytes()))
     }
 
-    /// Leaves one record which says that some [parts](IdempotencyKey::for_part) under `key` get none. It may take more
-    /// room than theirs, and lasts from the latest call.
-    pub fn note_unrecorded_parts<'a>(
+    /// Returns the version and the text of the note under a [caller's key](Self::callers_idempotency_key). A note is an
+    /// idempotency record in the shard of `slot`, or else of the key itself.
+    pub fn read_note<'a>(
         &'a self,
         key: &'a IdempotencyKey,
+        slot: Option<Slot>,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<(), RequestError>> {
+    ) -> BoxFuture<'a, Result<Option<(u64, Bytes)>, RequestError>> {
         Box::pin(async move {
-            // Only a higher sequence renews a record.
-            let note = IdempotencyKey { sequence: self.wall_ms().max(1), is_of_part: false, ..key.clone() };
-            self.with_full_rights().take_idempotency_key(note, None, deadline).await.map(drop)
+            let (node, slot) = (self.with_full_rights(), slot.unwrap_or_else(|| Slot::for_key_bytes(&key.text)));
+            let mut calls = vec![RedisCall::get_note(slot, key.id_for(&node.caller_identity()?))];
+            let read = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
+            if let [RedisReply::List(parts)] = &read.body[..]
+                && let [RedisReply::Integer(version), RedisReply::Bytes(text)] = &parts[..]
+            {
+                return Ok(Some((version.cast_unsigned(), text.clone())));
+            }
+            Ok(None)
         })
     }
 
-    /// Returns whether the record of [`Self::note_unrecorded_parts`] is there.
-    pub fn has_unrecorded_parts<'a>(
+    /// Replaces the [note](Self::read_note) that has this version, or 0 for none, by one with the next version and this
+    /// text. Returns false if another has done so first. The note lasts as long as any record that is made now.
+    pub fn replace_note<'a>(
         &'a self,
         key: &'a IdempotencyKey,
+        slot: Option<Slot>,
+        (version, text): (u64, Bytes),
         deadline: Instant,
     ) -> BoxFuture<'a, Result<bool, RequestError>> {
         Box::pin(async move {
-            // That record refuses the lower sequence. What an earlier question has left does not.
-            let question = IdempotencyKey { sequence: 0, is_of_part: true, ..key.clone() };
-            match self.with_full_rights().take_idempotency_key(question, None, deadline).await {
-                Err(RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::TableFull))) => Ok(false),
-                taken => taken.map(|is_taken| !is_taken),
+            let call = RedisCall::set_note(slot.unwrap_or_else(|| Slot::for_key_bytes(&key.text)), text);
+            let request = WriteRequest::batch(Vec::new(), [call], BatchExecutionContext::default());
+            let key = IdempotencyKey { sequence: version + 1, is_of_part: false, ..key.clone() };
+            let modifiers = WriteModifiers { idempotency_key: Some(key), ..WriteModifiers::default() };
+            let node = self.with_full_rights().with_modifiers(modifiers);
+            let written = node.keys().write(request, deadline).await;
+            match written {
+                Err(RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::KeyReused))) => Ok(false),
+                written => written.map(|it| it.body.call_replies().any(|reply| matches!(reply, RedisReply::Bytes(_)))),
             }
         })
     }
@@ -167,7 +181,7 @@ impl Node {
         let beside = beside.unwrap_or_else(|| Key::try_from(key.text.clone()).expect("a hash is short"));
         let node = self.with_modifiers(WriteModifiers { idempotency_key: Some(key), ..WriteModifiers::default() });
 
-        // The request differs in each attempt, so the record of the first refuses the others, unless it is of a part.
+        // The request differs in each attempt, so the record of the first refuses the others.
         let predicate = Predicate::RevisionIs(Revision(runtime::task_rng().random()));
         let conditions = vec![Condition { key: beside, predicate }];
         let mut request = WriteRequest::transaction(conditions, Vec::new(), Vec::new(), 0);

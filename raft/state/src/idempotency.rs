@@ -98,6 +98,12 @@ impl IdempotencyTable {
         }
     }
 
+    /// Returns the sequence of the record with this id, and the reply to its first call.
+    pub(crate) fn note(&self, id: u128) -> Option<(u64, RedisReply)> {
+        let record = self.get(id)?;
+        Some((record.sequence, record.result().into_call_replies()?.into_iter().next()?))
+    }
+
     /// Returns the idempotency key under which the record of a request is found and stored.
     ///
     /// Programs send one key with all requests of a job, so each different request about a lock gets a record of its own.

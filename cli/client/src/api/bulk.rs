@@ -182,14 +182,26 @@ pub struct ResentImportAnswer {
     pub doubts: Option<ImportDoubts>,
 }
 
-/// The names of the keys for which a resent import may have decided wrongly, for people to read.
+/// The names of the keys that a resent import has left out, for people to read.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportDoubts {
-    /// They were left as they are, although the first attempt may have missed them.
-    pub kept: Vec<String>,
-    /// They were missing and are stored, although a client may have deleted them.
-    pub stored: Vec<String>,
+    /// They have come and gone since the first attempt began.
+    pub removed: Vec<String>,
+    /// Either the first attempt has missed them, or a client has deleted or changed them since.
+    pub undecided: Vec<String>,
+}
+
+/// How to send lines that may have been stored already.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct ImportResend<'a> {
+    /// The shards' revisions before the lines were first sent.
+    pub revisions: &'a str,
+    /// Whether existing keys are left unchanged.
+    pub if_absent: bool,
+    /// Whether the [undecided](ImportDoubts::undecided) keys are stored.
+    pub stores_undecided: bool,
 }
 
 /// What some readers take for line ends, and JSON does not escape by itself.

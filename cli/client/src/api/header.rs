@@ -46,8 +46,10 @@ pub const IMPORT_LINES: &str = "steadfast-import-lines";
 pub const PARTIAL: &str = "steadfast-partial";
 /// Marks a request as an [`ImportPart`](super::bulk::ImportPart). Releases before 0.6 ignore it.
 pub const IMPORT_PART: &str = "steadfast-import-part";
-/// Why some or all keys of an import got no record under its idempotency key: `bad-key`, `upgrade` or `no-room`.
+/// Why an import has ignored its idempotency key: `bad-key` or `upgrade`.
 pub const IMPORT_UNRECORDED: &str = "steadfast-import-unrecorded";
 /// In the request of an import, `now` asks for the shards' revisions, which the response has under this name. With
 /// those as its value, the import replaces no key that has been written since. Releases before 0.6 ignore it.
 pub const IMPORT_SINCE: &str = "steadfast-import-since";
+/// Beside the revisions of [`IMPORT_SINCE`], `store` has the import store the keys of which the cluster cannot tell.
+pub const IMPORT_IN_DOUBT: &str = "steadfast-import-in-doubt";

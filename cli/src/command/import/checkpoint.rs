@@ -57,9 +57,6 @@ pub(super) struct LinesInFlight {
     /// The hashes of their keys, if they are from a running Redis: a second scan may return those at other lines.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) keys: BTreeSet<u64>,
-    /// Whether they have been sent again, and the answer that names the keys in doubt has yet to arrive.
-    #[serde(default)]
-    pub(super) awaits_doubts: bool,
 }
 
 /// Stores the checkpoint, if the source is resumable.
@@ -158,6 +155,10 @@ impl ImportCheckpointFile {
             ..self.current.clone()
         };
         self.write(&kept)
+    }
+
+    pub(super) fn imported_lines(&self) -> u64 {
+        self.read().map_or(0, |kept| kept.lines)
     }
 
     pub(super) fn in_flight(&self) -> Option<LinesInFlight> {

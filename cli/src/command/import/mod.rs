@@ -18,7 +18,7 @@ use self::checkpoint::{ImportCheckpoint, ImportCheckpointFile};
 use self::error::unusable_source_error;
 use self::memcached::server::MemcachedServer;
 use self::redis::server::RedisServerScanner;
-use self::sender::PartSender;
+use self::sender::{InDoubtChoice, PartSender};
 use self::source::{GZIP_MAGIC, ImportSource, decompress_if_gzip};
 use super::error::CliError;
 use super::stderr::{print_stderr, progress_bar};
@@ -70,7 +70,8 @@ reason. Line N of a memcached is line N of the .keys file that the import writes
 
 Exits with 10 if keys were skipped, 6 if the import stopped and nothing after the reported line was
 imported (a Redis key is one or more lines), and 7 if some of it may have been. --resume resends
-that part, and keeps those of its keys that have been written since it was first sent.";
+that part, and keeps those of its keys that have been written or deleted since it was first sent.
+Where the cluster cannot tell, --resume names the keys and exits with 9, until --in-doubt decides.";
 
 const REQUEST_LINES_MAX: u64 = 8_192;
 /// Bytes past which a request gets no more lines.
@@ -96,6 +97,10 @@ pub struct ImportCliArgs {
     /// Resume an interrupted import of this file or server
     #[arg(long)]
     resume: bool,
+
+    /// With --resume: what to do with the keys in flight of which the cluster cannot tell whether they arrived
+    #[arg(long, value_enum, value_name = "CHOICE", requires = "resume")]
+    in_doubt: Option<InDoubtChoice>,
 
     /// Do not overwrite existing keys
     #[arg(long)]
@@ -290,7 +295,7 @@ impl ImportCliArgs {
         let mut all = ImportAnswer { lines: source.lines_read, ..ImportAnswer::default() };
         let [low, high, ..] = RandomState::new().hash_one(()).to_le_bytes();
         let mut place = ImportPart { import_id: u16::from_le_bytes([low, high]), ..ImportPart::default() };
-        let mut sender = PartSender::new(client, keeper, self.if_absent);
+        let mut sender = PartSender::new(client, keeper, self.if_absent, self.in_doubt);
         loop {
             let (first_line, mut part) = (source.lines_read + 1, Vec::new());
             while source.lines_read + 1 - first_line < REQUEST_LINES_MAX && part.len() < REQUEST_BYTES_MAX {
@@ -342,6 +347,9 @@ impl ImportCliArgs {
         }
         let libraries = source.take_libraries().map_err(|error| self.add_progress_to_error(error, all.lines))?;
         let mut skipped = source.skipped_keys();
+        for name in &sender.left_out {
+            skipped.add("in doubt", name.as_bytes());
+        }
         if source.lines_read == 0 && libraries.is_empty() && skipped.is_empty() && source.truncation_reason().is_none()
         {
             return Err(unusable_source_error(&source.name, "it has no keys", "use a source that has keys"));

@@ -2,7 +2,8 @@
 //!
 //! Before a part is sent, the checkpoint gets the shards' revisions. If the part is sent again, the cluster keeps
 //! each key that has a higher revision: either the first attempt has stored it, or a client has written it since.
-//! A key that has come and gone stays away. Where the cluster cannot tell, it names the key, and so does a warning.
+//! A key that has come and gone stays away. Where the cluster cannot tell, it leaves the key out and names it. The
+//! import then stops before that part, until the user decides.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -11,46 +12,52 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use super::checkpoint::{ImportCheckpointFile, LinesInFlight};
-use crate::api::bulk::{ImportAnswer, ImportDoubts, ImportPart, Line};
+use crate::api::bulk::{ImportAnswer, ImportDoubts, ImportPart, ImportResend, Line};
 use crate::api::key::parse_text_or_base64;
 use crate::api::problem::Outcome;
 use crate::client::{Client, ClientError};
 use crate::command::error::CliError;
 use crate::command::stderr::print_stderr;
+use crate::exit::Exit;
 use crate::output::escape::escape_line;
 
-const REPEATED_KEY_WARNING: &str = "\
-warning: the lines that were in flight name a key twice, so --resume stores them over any newer writes";
-const UNGUARDED_WARNING: &str = "\
-warning: until its upgrade is finished, the cluster stores the keys that were in flight over any newer writes";
-const UNNAMED_WARNING: &str = "\
-warning: the answer that names the keys in doubt is lost, so one that was in flight and has been deleted may be back";
-const KEPT_WARNING: &str = "\
-warning: these keys were in flight, and stay as they are, since a client may have written or deleted them:";
-const STORED_WARNING: &str = "\
-warning: these keys were in flight, and are stored, although a client may have deleted them:";
+const REMOVED_WARNING: &str = "warning: these keys were in flight, have been removed since, and stay away:";
+const UNDECIDED_HEADING: &str =
+    "these keys were in flight, and either never arrived or have been deleted or changed since:";
 /// Stands for the revisions of a cluster that has told none.
 const UNKNOWN_REVISIONS: &str = "{}";
+
+/// What becomes of the keys of which the cluster cannot tell whether they have been imported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum InDoubtChoice {
+    Store,
+    Skip,
+}
 
 pub(super) struct PartSender<'a> {
     client: &'a Client,
     keeper: &'a ImportCheckpointFile,
     if_absent: bool,
+    in_doubt: Option<InDoubtChoice>,
     /// The lines that an interrupted import had in flight.
     doubted: Option<LinesInFlight>,
     /// The keys of those among them that have been read.
     doubted_keys: BTreeSet<(u8, Bytes)>,
     /// The hash of the last key of a scan. If that is a collection, the next part may give it its name.
     last_key: Option<u64>,
+    /// The names of the keys in doubt that the user has chosen to leave out.
+    pub(super) left_out: Vec<String>,
 }
 
 impl<'a> PartSender<'a> {
-    pub(super) fn new(client: &'a Client, keeper: &'a ImportCheckpointFile, if_absent: bool) -> Self {
-        let doubted = keeper.in_flight().filter(|_| !if_absent);
-        if doubted.as_ref().is_some_and(|it| it.awaits_doubts) {
-            print_stderr(UNNAMED_WARNING);
-        }
-        Self { client, keeper, if_absent, doubted, doubted_keys: BTreeSet::new(), last_key: None }
+    pub(super) fn new(
+        client: &'a Client,
+        keeper: &'a ImportCheckpointFile,
+        if_absent: bool,
+        in_doubt: Option<InDoubtChoice>,
+    ) -> Self {
+        let (doubted, doubted_keys) = (keeper.in_flight(), BTreeSet::new());
+        Self { client, keeper, if_absent, in_doubt, doubted, doubted_keys, last_key: None, left_out: Vec::new() }
     }
 
     /// Whether a part must end with this line, because the next is sent for the first time.
@@ -58,7 +65,7 @@ impl<'a> PartSender<'a> {
         self.doubted.as_ref().is_some_and(|it| it.last_line == line)
     }
 
-    /// Sends a part with these lines. The outer error is of the checkpoint.
+    /// Sends a part with these lines. After the outer error, the checkpoint must stay as it is.
     pub(super) async fn send(
         &mut self,
         part: Bytes,
@@ -66,7 +73,7 @@ impl<'a> PartSender<'a> {
         place: ImportPart,
     ) -> Result<Result<ImportAnswer, ClientError>, CliError> {
         let (first_line, last_line) = lines.into_inner();
-        if self.if_absent || !self.keeper.is_enabled() {
+        if !self.keeper.is_enabled() {
             return Ok(self.client.import_part(part, first_line, self.if_absent, place).await);
         }
         let mut keys = BTreeSet::new();
@@ -74,22 +81,20 @@ impl<'a> PartSender<'a> {
             keys = self.hash_keys(&part, place);
             // The keys in doubt may come at any later line, so they and their revisions stay in the checkpoint.
             if let Some(doubted) = &self.doubted {
-                let noted =
-                    LinesInFlight { last_line, keys: &keys | &doubted.keys, awaits_doubts: false, ..doubted.clone() };
+                let noted = LinesInFlight { last_line, keys: &keys | &doubted.keys, ..doubted.clone() };
                 // A scan may return a key twice, but either copy will do.
                 if !keys.is_disjoint(&doubted.keys) {
-                    return self.resend(part, first_line, noted, place).await;
+                    return self.resend(part, first_line, noted, place).await.map(Ok);
                 }
                 self.keeper.set_in_flight(Some(noted))?;
-                return Ok(self.client.import_part(part, first_line, false, place).await);
+                return Ok(self.client.import_part(part, first_line, self.if_absent, place).await);
             }
-        } else if let Some(doubted) = self.doubted.take().filter(|it| first_line <= it.last_line) {
-            if add_distinct_keys(&part, &mut self.doubted_keys) {
-                let sent = self.resend(part, first_line, doubted.clone(), place).await;
-                self.doubted = Some(doubted);
-                return sent;
+        } else if let Some(mut doubted) = self.doubted.take().filter(|it| first_line <= it.last_line) {
+            if !self.if_absent && !add_distinct_keys(&part, &mut self.doubted_keys) {
+                UNKNOWN_REVISIONS.clone_into(&mut doubted.revisions);
             }
-            print_stderr(REPEATED_KEY_WARNING);
+            self.doubted = Some(doubted.clone());
+            return self.resend(part, first_line, doubted, place).await.map(Ok);
         }
         let revisions = match self.client.revisions_for_import().await {
             Err(error) if error.is_transient() => return Ok(Err(error)),
@@ -97,8 +102,9 @@ impl<'a> PartSender<'a> {
             revisions => revisions.unwrap_or_default().unwrap_or_else(|| UNKNOWN_REVISIONS.to_owned()),
         };
         let had_checkpoint = self.keeper.exists();
-        self.keeper.set_in_flight(Some(LinesInFlight { last_line, revisions, keys, awaits_doubts: false }))?;
-        let sent = self.client.import_part(part.clone(), first_line, false, place).await;
+        let noted = LinesInFlight { last_line, revisions, keys };
+        self.keeper.set_in_flight(Some(noted.clone()))?;
+        let sent = self.client.import_part(part.clone(), first_line, self.if_absent, place).await;
         let Err(error) = &sent else { return Ok(sent) };
         if error.outcome() != Outcome::Unknown {
             if had_checkpoint {
@@ -106,37 +112,59 @@ impl<'a> PartSender<'a> {
             } else {
                 self.keeper.remove();
             }
-        } else if !self.keeper.is_of_scan() && !add_distinct_keys(&part, &mut BTreeSet::new()) {
+        } else if !self.if_absent && !self.keeper.is_of_scan() && !add_distinct_keys(&part, &mut BTreeSet::new()) {
             // The resumed import may begin between the two lines, and would not notice them.
-            self.keeper.set_in_flight(None)?;
-            print_stderr(REPEATED_KEY_WARNING);
+            self.keeper.set_in_flight(Some(LinesInFlight { revisions: UNKNOWN_REVISIONS.to_owned(), ..noted }))?;
         }
         Ok(sent)
     }
 
-    /// Sends a part whose keys may have been stored already, and warns of what the cluster cannot tell.
+    /// Sends a part whose keys may have been stored already. If it fails, none of its lines counts as imported, since
+    /// only a success names the keys that were left out.
     async fn resend(
-        &self,
+        &mut self,
         part: Bytes,
         first_line: u64,
         noted: LinesInFlight,
         place: ImportPart,
-    ) -> Result<Result<ImportAnswer, ClientError>, CliError> {
-        self.keeper.set_in_flight(Some(LinesInFlight { awaits_doubts: true, ..noted.clone() }))?;
-        let resent = self.client.import_part_again(part, first_line, &noted.revisions, place).await;
-        match resent.as_ref().map(|it| it.doubts.as_ref()) {
-            Ok(Some(ImportDoubts { kept, stored })) => {
-                warn_of_keys(KEPT_WARNING, kept);
-                warn_of_keys(STORED_WARNING, stored);
+    ) -> Result<ImportAnswer, CliError> {
+        self.keeper.set_in_flight(Some(noted.clone()))?;
+        let lines = self.keeper.imported_lines();
+        let failed = |error| CliError::Import { error, lines };
+        let (if_absent, stores_undecided) = (self.if_absent, self.in_doubt == Some(InDoubtChoice::Store));
+        if self.client.revisions_for_import().await.map_err(failed)?.is_none() {
+            if stores_undecided {
+                return self.client.import_part(part, first_line, if_absent, place).await.map_err(failed);
             }
-            Ok(None) => print_stderr(UNGUARDED_WARNING),
-            Err(error) if error.outcome() == Outcome::Unknown || Some(first_line) <= error.import_lines() => {
-                print_stderr(UNNAMED_WARNING);
-            }
-            Err(_) => {}
+            return Err(CliError::Failed {
+                what: "until its upgrade to 0.6 is finished, the cluster cannot tell which keys in flight have arrived"
+                    .to_owned(),
+                state: format!("everything up to line {lines} is imported, and some after it may be"),
+                advice: "repeat the command with --in-doubt store, which stores them over any newer writes and \
+                         deletions; or finish the upgrade first"
+                    .to_owned(),
+                exit: Exit::Refused,
+            });
         }
-        self.keeper.set_in_flight(Some(LinesInFlight { awaits_doubts: false, ..noted }))?;
-        Ok(resent.map(|it| it.answer))
+        let resend = ImportResend { revisions: &noted.revisions, if_absent, stores_undecided };
+        let resent = self.client.import_part_again(part, first_line, resend, place).await.map_err(failed)?;
+        let ImportDoubts { removed, undecided } = resent.doubts.unwrap_or_default();
+        print_keys(REMOVED_WARNING, &removed);
+        if self.in_doubt.is_none() && !undecided.is_empty() {
+            print_keys(UNDECIDED_HEADING, &undecided);
+            return Err(CliError::Failed {
+                what: format!("the cluster cannot tell whether {} keys have been imported", undecided.len()),
+                state: format!(
+                    "everything up to line {lines} is imported, and some after it; the keys above are as they were"
+                ),
+                advice: "repeat the command with --in-doubt store to store them, or with --in-doubt skip to leave \
+                         them out"
+                    .to_owned(),
+                exit: Exit::Refused,
+            });
+        }
+        self.left_out.extend(undecided);
+        Ok(resent.answer)
     }
 
     /// Returns the hashes of the keys that the next part of a scan may replace.
@@ -151,10 +179,10 @@ impl<'a> PartSender<'a> {
     }
 }
 
-fn warn_of_keys(warning: &str, names: &[String]) {
+fn print_keys(heading: &str, names: &[String]) {
     if !names.is_empty() {
         let names = Vec::from_iter(names.iter().map(|name| escape_line(name.as_bytes())));
-        print_stderr(&format!("{warning}\n  {}", names.join("\n  ")));
+        print_stderr(&format!("{heading}\n  {}", names.join("\n  ")));
     }
 }
 

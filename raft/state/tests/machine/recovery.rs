@@ -85,9 +85,14 @@ fn calls_that_load_keys_keep_their_numbers_and_arguments() {
         assert!(validate_call_within(&call, ReleaseVersion::V0_4, RequestLimits::V0_2).is_err());
         assert!(validate_call_within(&call, ReleaseVersion::V0_5, RequestLimits::V0_2).is_ok());
     }
-    let call = RedisCall::revisions_of_key(&key);
-    assert_eq!((call.operation, Bytes::from(call.args.concat())), (0xfed, unhex("6b")));
-    assert!(validate_call_within(&call, ReleaseVersion::V0_5, RequestLimits::V0_2).is_err());
+    for (call, operation, args) in [
+        (RedisCall::revisions_of_key(&key), 0xfed, "6b"),
+        (RedisCall::get_note(slot, 7), 0xfee, "33353630 0000000000000000 0000000000000007"),
+        (RedisCall::set_note(slot, "v".into()), 0xfef, "33353630 76"),
+    ] {
+        assert_eq!((call.operation, Bytes::from(call.args.concat())), (operation, unhex(args)));
+        assert!(validate_call_within(&call, ReleaseVersion::V0_5, RequestLimits::V0_2).is_err());
+    }
 }
 
 #[test]

@@ -384,7 +384,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .parameters(&["first_line", "only_absent", "import_db", "restore", "idempotency_key", "timeout"])
         .body(BodyKind::Lines)
         .responses(&[ok_json_response::<ImportAnswer>("All lines are imported.")])
-        .error_statuses(&[400, 403, 408, 409, 413, 415, 503, 504, 507]),
+        .error_statuses(&[400, 403, 408, 409, 413, 415, 422, 503, 504, 507]),
     declare_route("GET", "/v1/backup", "backup", call!(backup::stream_backup))
         .summary("Streams a backup of the whole cluster at one instant.")
         .with_metric_label_and_access("backup", RequiredAccess::Admin)

@@ -26,7 +26,7 @@ pub mod patch;
 pub mod staging;
 
 /// The operations in the order of their numbers, which logs and change streams hold.
-const OPERATIONS: [&CommandSpec; 14] = [
+const OPERATIONS: [&CommandSpec; 16] = [
     &PATCH,
     &CLEAR_SLOTS,
     &GET_CHECKPOINT,
@@ -41,6 +41,8 @@ const OPERATIONS: [&CommandSpec; 14] = [
     &BYTES,
     &PATCH_ALL,
     &REVISIONS,
+    &GET_NOTE,
+    &SET_NOTE,
 ];
 const FIRST_NUMBER: u16 = 0xfe0;
 const STAGING_KEY_IS_GONE: &str = "a large key was deleted or evicted while it was being built";
@@ -294,6 +296,35 @@ const REVISIONS: CommandSpec = CommandSpec {
     ..SET_CHECKPOINT
 };
 
+const GET_NOTE: CommandSpec = CommandSpec {
+    name: "FOLLOW.GETNOTE",
+    synopsis: "key id",
+    summary: "Returns the sequence and the reply of an idempotency record. The key only selects the shard.",
+    handler: CommandHandler::Read(|args| {
+        args.raise_required_release(ReleaseVersion::V0_6);
+        let (_, id) = (args.next_key()?, decode::<u128>(args.next_bytes()?)?);
+        args.read(|view| {
+            let Some((sequence, text)) = view.stored_keyspace().idempotency.note(id) else {
+                return Ok(RedisReply::Nil);
+            };
+            Ok(RedisReply::List(vec![RedisReply::Integer(sequence.cast_signed()), text]))
+        })
+    }),
+    ..GET_CHECKPOINT
+};
+
+const SET_NOTE: CommandSpec = CommandSpec {
+    name: "FOLLOW.SETNOTE",
+    synopsis: "key text",
+    summary: "Returns a text, which the idempotency record of its request then keeps. The key only selects the shard.",
+    handler: CommandHandler::Read(|args| {
+        args.raise_required_release(ReleaseVersion::V0_6);
+        let (_, text) = (args.next_key()?, args.next_bytes()?.clone());
+        args.read(|_| Ok(RedisReply::Bytes(text)))
+    }),
+    ..GET_CHECKPOINT
+};
+
 /// The sort keys from `from` up to but without `to`, except for `spared`.
 #[derive(Clone, Debug, Default)]
 pub struct SortKeyRange {
@@ -424,6 +455,16 @@ impl RedisCall {
     /// had. They differ only for a missing key, and 0 stands for none.
     pub fn revisions_of_key(key: &Key) -> Self {
         Self::of_following(&REVISIONS, key.db(), vec![name_of(key)])
+    }
+
+    /// Returns the call that reads the idempotency record of [`Self::set_note`]: its sequence and its text, or nil.
+    pub fn get_note(slot: Slot, id: u128) -> Self {
+        Self::of_following(&GET_NOTE, Database::ZERO, vec![name_in_slot(slot).into(), id.to_bytes()])
+    }
+
+    /// Returns the call that leaves `text` in the idempotency record of its request.
+    pub fn set_note(slot: Slot, text: Bytes) -> Self {
+        Self::of_following(&SET_NOTE, Database::ZERO, vec![name_in_slot(slot).into(), text])
     }
 
     /// Returns the call that counts the bytes with a prefix, in the shard with this slot.

@@ -32,7 +32,8 @@ use steadfast_service::Node;
 use tokio::time::{Instant, timeout_at};
 
 use self::lines::{ImportLineReader, bad_line_error};
-use self::repeat::RepeatGuard;
+use self::progress::ImportProgress;
+use self::repeat::{NumberedKeyLine, RepeatGuard};
 use self::store::{CollectionPart, EarlierItems, ImportLineOutcome, ImportStoreError, ImportWriter, StoreResult};
 use crate::access::secret;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
@@ -43,7 +44,9 @@ use crate::listener::DrainSignal;
 use crate::memory::ClientMemoryBudget;
 
 mod lines;
+mod progress;
 mod repeat;
+mod revisions;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -158,18 +161,23 @@ pub(super) async fn run_import(
     let params = parse_import_request(&head.uri, &head.headers);
     let params = params.map_err(|problem| ImportFailure { problem, lines: 0 })?;
     let node = &handle_for(node, &params).map_err(|problem| ImportFailure { problem, lines: 0 })?;
+    if repeat::is_resent(&head.headers) {
+        node.require(Feature::StagedImports, Instant::now() + params.timeout).await.map_err(|error| {
+            let problem = request_error_to_problem(&error, RequestKind::Write, &node.status().cluster());
+            ImportFailure { problem, lines: 0 }
+        })?;
+    }
     let before = params.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
     let staging_id = node.cluster_has(Feature::StagedImports).then_some(staging_id);
     // The cordon of a restore keeps all newer writes out.
-    let mut guard = if params.restore_attempt.is_some() {
+    let guard = if params.restore_attempt.is_some() {
         RepeatGuard::None
     } else {
-        RepeatGuard::of_request(node, &head.headers, params.if_absent)
+        RepeatGuard::of_request(node, &head.headers, params.db, params.if_absent, params.first_line)
             .map_err(|problem| ImportFailure { problem, lines: 0 })?
     };
-    guard.find_earlier_gap(node, params.timeout).await;
     let mut import = ImportJob {
         node,
         params,
@@ -181,23 +189,27 @@ pub(super) async fn run_import(
         staging_id,
         guard,
     };
-    match Box::pin(import.run(ImportLineReader::new(body, &budget).within(node.tuning().request_limits), draining))
-        .await
-    {
+    let lines = ImportLineReader::new(body, &budget).within(node.tuning().request_limits);
+    let ended = Box::pin(import.run(lines, draining)).await;
+    let is_certain = !ended.as_ref().is_err_and(|problem| problem.outcome == Outcome::Unknown);
+    if let Some(progress) = import.guard.progress().filter(|_| is_certain) {
+        Box::pin(progress.finish(node, import.done.lines, params.timeout)).await;
+    }
+    match ended {
         Ok(()) => {
             let result = import.last.as_ref().and_then(|last| last.result);
             import.done.passed_over = result.is_some_and(|result| result != ImportLineOutcome::Stored);
-            let mut revisions = None;
-            if staging_id.is_some() && repeat::asks_for_revisions(&head.headers) {
-                revisions = Some(Box::pin(repeat::read_revisions(node, params.timeout)).await);
-            }
             let answer = ResentImportAnswer { answer: import.done, doubts: import.guard.doubts() };
             let mut response = json_response(StatusCode::OK, &answer);
             if let Some(why) = import.guard.why_unrecorded() {
                 response.headers_mut().insert(header::IMPORT_UNRECORDED, HeaderValue::from_static(why));
             }
-            if let Some(revisions) = revisions {
-                response.headers_mut().insert(header::IMPORT_SINCE, revisions);
+            if staging_id.is_some() && repeat::asks_for_revisions(&head.headers) {
+                let by_slot = Box::pin(revisions::read_revisions(node, params.timeout)).await;
+                let text = serde_json::to_string(&by_slot).expect("numbers become JSON");
+                response
+                    .headers_mut()
+                    .insert(header::IMPORT_SINCE, HeaderValue::try_from(text).expect("it is printable"));
             }
             Ok(response)
         }
@@ -263,6 +275,12 @@ impl ImportJob<'_> {
                 () = draining.wait_for_drain_or_client_eof() => return Err(self.shutdown_error()),
                 filled = self.read_lines_into_batch(&mut window, &mut lines) => filled,
             };
+            // If the lines end before they have proved to be a repeat, they are of another request.
+            if filled != Ok(true)
+                && let Some(Err(mismatch)) = self.guard.progress().map(ImportProgress::check_matched)
+            {
+                return Err(add_import_progress(*filled.err().unwrap_or(mismatch), &self.done, self.lines_read + 1));
+            }
             // Lines before an invalid one are still imported.
             self.write_window(window).await?;
             lines.release_memory_if_buffer_small();
@@ -273,6 +291,8 @@ impl ImportJob<'_> {
         if self.lines_read == 0 {
             return Err(ErrorCode::BadManifest.with_detail("the body is empty"));
         }
+        self.guard.progress().map_or(Ok(()), ImportProgress::check_decided)?;
+        self.done.lines = self.last_whole_line();
         Ok(())
     }
 
@@ -315,18 +335,21 @@ impl ImportJob<'_> {
                 self.held_line = Some((line, text));
                 break;
             }
+            if let ImportLine::Put(ImportRecord { key, .. }) | ImportLine::MoreItems(key, ..) = &line {
+                let is_more = matches!(line, ImportLine::MoreItems(..));
+                let numbered = NumberedKeyLine { key, number: self.lines_read + 1, text: &text, is_more };
+                self.guard.add_line(self.node, numbered, self.params.timeout).await?;
+            }
             let taken = self.validate_line_into_action(line)?;
             window.ends_collection = false;
             self.lines_read += 1;
             let mut is_added_in_place = false;
             match taken {
                 ImportAction::Put(put) => {
-                    self.guard.begin_key(&put.key, self.lines_read, &text);
                     window.add_record(put, self.lines_read, self.params.if_absent, self.node.wall_ms());
                     self.keys_read += 1;
                 }
                 ImportAction::MoreItems(last, items) => {
-                    self.guard.continue_key(&last.key, self.lines_read, &text);
                     is_added_in_place = last.result == Some(ImportLineOutcome::Stored) && !last.is_staged;
                     window.add_more_items(last, items, self.lines_read);
                 }
@@ -335,7 +358,7 @@ impl ImportJob<'_> {
             window.count += 1;
             window.bytes += text.len();
             window.last_line = self.lines_read;
-            if is_recorded && is_added_in_place {
+            if self.guard.progress().is_some_and(|it| is_added_in_place || it.ends_window(self.lines_read)) {
                 break;
             }
         }
@@ -351,6 +374,11 @@ impl ImportJob<'_> {
     /// Returns the collection that has yet to get its name.
     fn staged(&self) -> Option<&OpenImportCollection> {
         self.last.as_ref().filter(|last| last.is_staged)
+    }
+
+    /// Returns the last line that has been read, without those of a staged collection.
+    fn last_whole_line(&self) -> u64 {
+        self.staged().map_or(self.lines_read, |it| it.first_line - 1)
     }
 
     fn validate_line_into_action(&mut self, line: ImportLine) -> Result<ImportAction, Box<Problem>> {
@@ -426,6 +454,11 @@ impl ImportJob<'_> {
         let deadline = Instant::now() + self.params.timeout;
         let (node, if_absent) = (self.node, self.params.if_absent);
         let guard = self.guard.clone();
+        if let Some(progress) = guard.progress().filter(|it| it.has_new_lines() && !window.puts.is_empty()) {
+            progress.check_decided()?;
+            let claimed = Box::pin(progress.claim_window(node, deadline)).await;
+            claimed.map_err(|problem| self.error_with_progress(*problem))?;
+        }
         let is_each_alone = if_absent || guard.is_active();
         let groups = group_by_shard(node, window.puts.into_values(), is_each_alone);
         let writer = ImportWriter { node, if_absent, staging_id: self.staging_id, guard: &guard, deadline };
@@ -456,8 +489,11 @@ impl ImportJob<'_> {
             }
         }
         if failed.is_empty() {
-            self.done.lines = self.staged().map_or(window.last_line, |it| it.first_line - 1);
-            self.guard.end_window(self.last.as_ref().filter(|last| last.is_staged).map(|last| &last.key));
+            let done_line = self.last_whole_line();
+            self.guard.end_window(done_line, self.last.as_ref().filter(|last| last.is_staged).map(|last| &last.key));
+            if self.guard.progress().is_none_or(ImportProgress::has_caught_up) {
+                self.done.lines = done_line;
+            }
             return Ok(());
         }
         Err(self.batch_failures_to_problem(&failed, last_done, window.last_line))
@@ -480,22 +516,27 @@ impl ImportJob<'_> {
         upto: u64,
     ) -> Box<Problem> {
         let (first, ImportStoreError { problem, .. }) = failed.first_key_value().expect("something failed");
-        self.done.lines = first - 1;
         let problem = Problem::clone(problem);
+        let is_behind = self.guard.progress().is_some_and(|it| !it.has_caught_up());
         let is_unknown = |it: &ImportStoreError| it.is_partial || it.problem.outcome == Outcome::Unknown;
-        let unknown = failed.values().any(is_unknown);
-        if !unknown && last_done < *first {
+        if !is_behind && !failed.values().any(is_unknown) && last_done < *first {
+            self.done.lines = first - 1;
             return self.error_with_progress(problem);
         }
+        // A note has no hash for a part of its window.
+        if !is_behind && !self.guard.progress().is_some_and(ImportProgress::is_window_noted) {
+            self.done.lines = first - 1;
+        }
+        let next = self.done.lines + 1;
+        let named = if next == *first { "it".to_owned() } else { format!("line {next}") };
         let detail = format!(
-            "line {first}: {}; all lines before it are imported, some of {first} to {upto} may be, \
+            "line {first}: {}; all lines before {named} are imported, some of {next} to {upto} may be, \
              and none after them is",
             problem.detail
         );
-        let is_recorded = self.guard.has_records() && self.guard.why_unrecorded().is_none();
-        let remedy = if is_recorded { "send the same Idempotency-Key" } else { "add if_absent=true" };
+        let remedy = if self.guard.has_records() { "send the same Idempotency-Key" } else { "add if_absent=true" };
         let hint = format!(
-            "resume from line {first} with first_line={first}; this overwrites newer writes to \
+            "resume from line {next} with first_line={next}; this overwrites newer writes to \
              those keys unless you {remedy}"
         );
         let title = "The import may be partly applied";
@@ -629,6 +670,16 @@ async fn store_group(
     group: Vec<ImportWinningLineForKey>,
     part_of: &(dyn Fn(&ImportWinningLineForKey) -> CollectionPart + Sync),
 ) -> Vec<(ImportWinningLineForKey, StoreResult)> {
+    if writer.guard.is_done(&group[0].put.key) {
+        let part = part_of(&group[0]);
+        // Lines that a collection may go on from are staged again, or it could appear without them.
+        if part.is_last || part.earlier == EarlierItems::Stored {
+            if part.earlier == EarlierItems::Staged {
+                Box::pin(writer.discard_staged(&group[0].put.key)).await;
+            }
+            return group.into_iter().map(|line| (line, Ok(ImportLineOutcome::Stored))).collect();
+        }
+    }
     let records: Vec<_> = group.iter().map(|line| &line.put).collect();
     if let Some(results) = writer.store_strings(&records).await {
         return group.into_iter().zip(results).collect();

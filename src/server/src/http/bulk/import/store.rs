@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_backup::lines::import::{AlreadyExpired, ImportContent, ImportExpiry, ImportRecord};
 use steadfast_backup::lines::items::{COMMAND_ARGS_MAX, COMMAND_BYTES_MAX, ImportItems, call_on};
-use steadfast_client::api::problem::Problem;
+use steadfast_client::api::problem::{Outcome, Problem};
 use steadfast_codec::Feature;
 use steadfast_codec::types::{Key, LogTime, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal, ShardResponse};
@@ -25,7 +25,8 @@ use steadfast_state::failure::Failure;
 use steadfast_state::permissions::AccessDenied;
 use tokio::time::{Instant, sleep};
 
-use super::repeat::{KeyRevisions, RepeatGuard, ShardRevisions};
+use super::repeat::RepeatGuard;
+use super::revisions::{KeyRevisions, ResentLineVerdict, ShardRevisions};
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 
 /// Back-off when a node is overloaded.
@@ -113,7 +114,7 @@ impl ImportWriter<'_> {
             Ok(result @ WriteResult::Executed { .. }) if result.call_replies().all(|it| it.failure().is_none()) => {
                 Ok(ImportLineOutcome::Stored)
             }
-            Err(error @ RequestError::Unknown(_)) => Err(self.to_store_error(&error, false)),
+            Err(error) if error.problem.outcome == Outcome::Unknown => Err(error),
             Ok(_) | Err(_) => return None,
         };
         let has_expired = |record: &ImportRecord| record.expiry.remaining_ttl(now_ms).is_err();
@@ -146,7 +147,7 @@ impl ImportWriter<'_> {
         let Ok(ttl) = expiry.remaining_ttl(self.node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
         let put = KeyCommand::Put { key: key.clone(), value, ttl };
         let request = WriteRequest::single(put, self.if_absent.then_some(Predicate::Absent));
-        let written = self.replace_key(key, request, 0).await.map_err(|error| self.to_store_error(&error, false))?;
+        let written = self.replace_key(key, request, 0).await?;
         // The result may be the recorded one of a batch that has failed.
         let Some(replies) = replies_of(written.body, false)? else { return Ok(ImportLineOutcome::Kept) };
         let failure = replies.iter().find_map(RedisReply::failure);
@@ -160,6 +161,14 @@ impl ImportWriter<'_> {
             || is_whole && items.iter().all(|it| it.has_only_expired_fields(now_ms))
         {
             return Ok(ImportLineOutcome::Expired);
+        }
+        if part.earlier == EarlierItems::Stored
+            && self.guard.has_records()
+            && let Some(since) = self.guard.revisions_for(&record.key)
+        {
+            // No revision tells how many of these items were added.
+            since.note_left_out(&record.key, ResentLineVerdict::Undecided);
+            return Ok(ImportLineOutcome::Kept);
         }
         let takes_one_write = || {
             let [line] = items else { return false };
@@ -186,12 +195,21 @@ impl ImportWriter<'_> {
             added => return added,
         };
         // A recorded result leaves this attempt's staging key behind.
-        if (is_recorded || !matches!(result, Ok(ImportLineOutcome::Stored)))
-            && let Err(error) = loader.write(batch(&staging.key, None, vec![call_on(&staging.key, "DEL", [])])).await
-        {
-            tracing::debug!(%error, "a staging key is left to expire");
+        if is_recorded || !matches!(result, Ok(ImportLineOutcome::Stored)) {
+            self.discard_staged(&record.key).await;
         }
         result
+    }
+
+    /// Deletes what this import has staged of `key`.
+    pub(super) async fn discard_staged(self, key: &Key) {
+        let Some(staging_id) = self.staging_id else { return };
+        let (staging, node) = (staging_key(key, staging_id), self.node.with_full_rights());
+        let request = batch(&staging, None, vec![call_on(&staging, "DEL", [])]);
+        let loader = ImportWriter { node: &node, ..self };
+        if let Err(error) = loader.write(request).await {
+            tracing::debug!(%error, "a staging key is left to expire");
+        }
     }
 
     /// Checks the caller's rights for the commands that would store these items in place.
@@ -211,8 +229,8 @@ impl ImportWriter<'_> {
         let due_ms = |TtlMs(ms)| if let ImportExpiry::At(due_ms) = record.expiry { due_ms } else { now_ms + ms };
         let deadline = ttl.map(|ttl| LogTime(due_ms(ttl).saturating_add_signed(lead_ms).min(i64::MAX.unsigned_abs())));
         let calls = vec![call_on(staging, "EXISTS", []), RedisCall::name_staged(staging, key, deadline, false)];
-        let done = self.replace_key(key, batch(key, self.if_absent.then_some(Revision(0)), calls), 0).await;
-        match replies_of(done.map_err(|error| self.to_store_error(&error, false))?.body, false)?.as_deref() {
+        let done = self.replace_key(key, batch(key, self.if_absent.then_some(Revision(0)), calls), 0).await?;
+        match replies_of(done.body, false)?.as_deref() {
             None => Ok(ImportLineOutcome::Kept),
             Some([RedisReply::Integer(0), _]) if part.may_be_empty => Ok(ImportLineOutcome::Expired),
             Some([RedisReply::Integer(0), _]) => Err(items_refused(&STAGED_ITEMS_ARE_GONE, false)),
@@ -248,8 +266,12 @@ impl ImportWriter<'_> {
             calls.extend(ttl.map(|ttl| self.expiry_call(record, ttl)));
             let request = batch(named, (self.if_absent && !in_part).then_some(Revision(0)), calls);
             let is_guarded = is_in_place && (!in_part || self.guard.has_records());
-            let done = if is_guarded { self.replace_key(key, request, step).await } else { self.write(request).await };
-            let done = done.map_err(|error| self.to_store_error(&error, in_part))?;
+            let done = if is_guarded {
+                self.replace_key(key, request, step).await
+            } else {
+                self.write(request).await.map_err(|error| self.to_store_error(&error, false))
+            };
+            let done = done.map_err(|error| ImportStoreError { is_partial: in_part, ..error })?;
             let Some(replies) = replies_of(done.body, in_part && is_in_place)? else {
                 return Ok(ImportLineOutcome::Kept);
             };
@@ -284,23 +306,34 @@ impl ImportWriter<'_> {
         key: &Key,
         request: WriteRequest,
         step: usize,
-    ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        match self.guard {
-            RepeatGuard::None | RepeatGuard::Unrecorded(_) => self.write(request).await,
-            RepeatGuard::Records(records) => {
-                let modifiers =
-                    WriteModifiers { idempotency_key: Some(records.key_for(key)), ..WriteModifiers::default() };
-                let node = self.node.with_modifiers(modifiers).for_batch_item(step);
-                let recorded = Box::pin(ImportWriter { node: &node, ..self }.write(request.clone())).await;
-                let no_room = RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::TableFull));
-                if recorded.as_ref().err() != Some(&no_room) {
-                    return recorded;
-                }
-                Box::pin(records.note_gap(self.node, self.deadline)).await;
-                Box::pin(self.write(request)).await
-            }
-            RepeatGuard::Since(since) => Box::pin(self.write_unless_newer(key, request, since)).await,
+    ) -> Result<ShardResponse<WriteResult>, ImportStoreError> {
+        let to_store_error = |error: RequestError| self.to_store_error(&error, false);
+        if let Some(since) = self.guard.revisions_for(key) {
+            return Box::pin(self.write_unless_newer(key, request, since)).await.map_err(to_store_error);
         }
+        if let Some(progress) = self.guard.progress() {
+            if let Some(recorded) = Box::pin(self.write_with_record(key, &request, step)).await {
+                return recorded.map_err(to_store_error);
+            }
+            let noted = Box::pin(progress.note_window(self.node, self.deadline)).await;
+            noted.map_err(|problem| ImportStoreError { problem, is_partial: false })?;
+        }
+        self.write(request).await.map_err(to_store_error)
+    }
+
+    /// Sends a write under the import's idempotency key. `None`: it has not run, for lack of that key or of room.
+    async fn write_with_record(
+        self,
+        key: &Key,
+        request: &WriteRequest,
+        step: usize,
+    ) -> Option<Result<ShardResponse<WriteResult>, RequestError>> {
+        let RepeatGuard::Records(records) = self.guard else { return None };
+        let modifiers = WriteModifiers { idempotency_key: Some(records.key_for(key)), ..WriteModifiers::default() };
+        let node = self.node.with_modifiers(modifiers).for_batch_item(step);
+        let recorded = ImportWriter { node: &node, ..self }.write(request.clone()).await;
+        let no_room = RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::TableFull));
+        Some(recorded).filter(|it| it.as_ref().err() != Some(&no_room))
     }
 
     /// Sends a write whose condition fails if `key` has been written since its shard had the revision in `since`.
@@ -310,9 +343,13 @@ impl ImportWriter<'_> {
         mut request: WriteRequest,
         since: &ShardRevisions,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
+        // The first attempt may have left a record before it noted the revisions.
+        let mut may_have_record = true;
         loop {
             let revisions = self.read_revisions(key).await?;
-            let may_replace = since.may_replace(key, revisions);
+            let is_kept = self.if_absent && 0 < revisions.present;
+            let verdict = if is_kept { ResentLineVerdict::Keep } else { since.judge(key, revisions) };
+            let may_replace = verdict == ResentLineVerdict::Store;
             // The write is sent in any case, to be checked as the caller's. No key has the highest revision.
             let revision = Revision(if may_replace { revisions.present } else { u64::MAX });
             let predicate = if request.batch_options().is_some() {
@@ -324,10 +361,20 @@ impl ImportWriter<'_> {
             };
             request.conditions.clear();
             request.conditions.push(Condition { key: key.clone(), predicate });
-            let response = self.write(request.clone()).await?;
+            let mut recorded = None;
+            if std::mem::take(&mut may_have_record) {
+                recorded = Box::pin(self.write_with_record(key, &request, 0)).await;
+            }
+            let response = match recorded {
+                Some(recorded) => recorded?,
+                None => self.write(request.clone()).await?,
+            };
+            if !matches!(response.body, WriteResult::ConditionFailed { .. }) {
+                return Ok(response);
+            }
             // An older key may have expired just now.
-            let is_older = may_replace && 0 < revisions.present;
-            if !is_older || !matches!(response.body, WriteResult::ConditionFailed { .. }) {
+            if !may_replace || revisions.present == 0 {
+                since.note_left_out(key, verdict);
                 return Ok(response);
             }
         }
@@ -343,7 +390,7 @@ impl ImportWriter<'_> {
             let [present, known, bound] = [present, known, bound].map(|it| it.cast_unsigned());
             return Ok(KeyRevisions { present, known, bound });
         }
-        // Such a key is stored only if it is missing, and is then in doubt.
+        // Such a key is undecided.
         Ok(KeyRevisions { present: 0, known: 0, bound: u64::MAX })
     }
 

@@ -1,0 +1,126 @@
+//! Tells which lines of a batch that was in flight may be sent again.
+//!
+//! The shards' revisions are noted before a batch is first sent. A key with a higher revision was written by that batch
+//! or after it began. A shard remembers only some thousand removed keys, and none from before a flush or a merge, so a
+//! missing key may be *undecided*. It is then left out and named.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use steadfast_client::api::bulk::ImportDoubts;
+use steadfast_codec::types::{Database, Key, Slot};
+use steadfast_raft::node::api::ReadConsistency;
+use steadfast_service::Node;
+use steadfast_state::entry::call::RedisCall;
+use tokio::time::Instant;
+
+/// How long to wait for a shard that an import may not need: longer than a failover.
+const SHARD_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Most names in each list of doubts: more than a request of `steadfast import` has keys.
+const DOUBTED_KEYS_MAX: usize = 10_000;
+const DOUBTED_KEY_BYTES_MAX: usize = 1 << 10;
+
+/// The revision of each range of slots, by its first slot. `None`: its shard did not answer.
+pub(super) type RevisionsBySlot = BTreeMap<u16, Option<u64>>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct ShardRevisions {
+    by_slot: RevisionsBySlot,
+    /// Whether the user has chosen to store the undecided keys.
+    stores_undecided: bool,
+    doubts: Arc<Mutex<ImportDoubts>>,
+}
+
+/// What a shard knows of a key. 0 stands for none.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyRevisions {
+    pub(super) present: u64,
+    /// That of its last known write, even if the key is gone. A miss lease counts as a write.
+    pub(super) known: u64,
+    /// The highest that it may have had.
+    pub(super) bound: u64,
+}
+
+/// What becomes of a line that is sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ResentLineVerdict {
+    Store,
+    /// The present key is newer.
+    Keep,
+    /// The key has come and gone.
+    Removed,
+    Undecided,
+}
+
+impl ShardRevisions {
+    pub(super) fn new(by_slot: RevisionsBySlot, stores_undecided: bool) -> Self {
+        Self { by_slot, stores_undecided, doubts: Arc::default() }
+    }
+
+    pub(super) fn judge(&self, key: &Key, KeyRevisions { present, known, bound }: KeyRevisions) -> ResentLineVerdict {
+        let since = self.by_slot.range(..=Slot::for_key(key).number()).next_back().and_then(|(_, it)| *it);
+        match since {
+            Some(since) if since < present => ResentLineVerdict::Keep,
+            Some(since) if since < known => ResentLineVerdict::Removed,
+            _ if bound <= since.unwrap_or(0) || self.stores_undecided => ResentLineVerdict::Store,
+            _ => ResentLineVerdict::Undecided,
+        }
+    }
+
+    /// Notes that a key was not stored, if the user should learn of it.
+    pub(super) fn note_left_out(&self, key: &Key, verdict: ResentLineVerdict) {
+        let mut doubts = self.doubts.lock();
+        let names = match verdict {
+            ResentLineVerdict::Store | ResentLineVerdict::Keep => return,
+            ResentLineVerdict::Removed => &mut doubts.removed,
+            ResentLineVerdict::Undecided => &mut doubts.undecided,
+        };
+        if names.len() < DOUBTED_KEYS_MAX {
+            names.push(describe_key(key));
+        }
+    }
+
+    pub(super) fn doubts(&self) -> ImportDoubts {
+        self.doubts.lock().clone()
+    }
+
+    pub(super) fn first_undecided(&self) -> Option<String> {
+        self.doubts.lock().undecided.first().cloned()
+    }
+}
+
+fn describe_key(key: &Key) -> String {
+    let bytes = key.as_bytes();
+    let name = String::from_utf8_lossy(&bytes[..bytes.len().min(DOUBTED_KEY_BYTES_MAX)]);
+    if key.db() == Database::ZERO { name.into_owned() } else { format!("{name} (db {})", key.db()) }
+}
+
+pub(super) async fn read_revisions(node: &Node, timeout: Duration) -> RevisionsBySlot {
+    let (node, deadline) = (node.with_full_rights(), deadline_for_shard(timeout));
+    let mut reads = Vec::new();
+    for slot in first_slots_of_ranges(&node) {
+        reads.push(read_revision(&node, slot, deadline));
+    }
+    BTreeMap::from_iter(join_all(reads).await)
+}
+
+/// Leaves at least half of `timeout` to the import itself.
+pub(super) fn deadline_for_shard(timeout: Duration) -> Instant {
+    Instant::now() + SHARD_WAIT_MAX.min(timeout / 2)
+}
+
+fn first_slots_of_ranges(node: &Node) -> Vec<Slot> {
+    let shard_of = node.commands().slot_to_shard_fn();
+    let mut slots = Vec::from_iter((0..Slot::COUNT).filter_map(Slot::new));
+    slots.dedup_by_key(|slot| shard_of(*slot));
+    slots
+}
+
+async fn read_revision(node: &Node, slot: Slot, deadline: Instant) -> (u16, Option<u64>) {
+    let mut calls = vec![RedisCall::bytes_of_prefix(slot, Database::ZERO, b"")];
+    let read = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await;
+    (slot.number(), read.ok().map(|response| response.header.applied.0))
+}
