@@ -9,7 +9,8 @@ use steadfast_codec::types::{TtlMs, Value};
 use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::modifiers::{IdempotencyKey, WriteModifiers};
-use steadfast_state::entry::call::RedisReply;
+use steadfast_state::commands::following::staging::staging_key;
+use steadfast_state::entry::call::{RedisCall, RedisReply};
 use tokio::time::{sleep, timeout};
 
 use super::*;
@@ -104,6 +105,42 @@ async fn run_command(node: &Node, command: &'static str) -> RedisReply {
     let mut calls = vec![node.commands().parse_call(Database::ZERO, name.as_bytes(), args).unwrap()];
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
     node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await.unwrap().body.remove(0)
+}
+
+#[test]
+fn a_collection_does_not_appear_if_its_next_line_is_cut_short() {
+    crate::resp::tests::with_node(1, async |node| {
+        run_command(&node, "RPUSH list x y z").await;
+        let (body, header) = (LINES_OF_EACH_KIND[3..].join("\n"), ("accept", "*/*"));
+        let sent = try_import(&node, "first_line=2", header, body[..body.len() - 20].to_owned().into()).await;
+        assert_eq!(run_command(&node, "LLEN list").await, RedisReply::Integer(3));
+        assert_eq!(sent.unwrap_err().lines, 1);
+    });
+}
+
+#[test]
+fn a_hash_does_not_appear_if_its_first_fields_are_lost_between_two_requests() {
+    crate::resp::tests::with_node(1, async |node| {
+        let (begun, ended) = (("steadfast-import-part", "7; continued"), ("steadfast-import-part", "7; continues"));
+        let more = r#"{"key": "hash", "type": "hash", "items": ["b", "2"], "more": true}"#;
+        for (deadline_ms, is_lost, fields) in
+            [(0_u64, true, 0), (9_000_000_000_000, true, 0), (1, false, 1), (0, false, 2)]
+        {
+            let first = format!(
+                r#"{{"key": "hash", "type": "hash", "items": ["a", "1"], "fields_expire_at_ms": [{deadline_ms}]}}"#
+            );
+            send_import(&node, 2, begun, &[first.as_str()]).await;
+            if is_lost {
+                let key = Key::new(Database::ZERO, Bytes::from("hash")).unwrap();
+                let mut calls = vec![RedisCall::delete(&staging_key(&key, 7))];
+                let deadline = Instant::now() + limits::TIMEOUT_MAX;
+                node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await.unwrap();
+            }
+            let sent = try_import(&node, "first_line=3", ended, text_of(&[more]).into()).await;
+            assert_eq!(run_command(&node, "HLEN hash").await, RedisReply::Integer(fields), "{deadline_ms}");
+            assert_eq!(sent.is_err(), is_lost);
+        }
+    });
 }
 
 /// Returns the revisions that `steadfast import` keeps while it has lines in flight.
