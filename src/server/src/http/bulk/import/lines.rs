@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
+use serde::de::IgnoredAny;
 use steadfast_backup::lines::import::{self, ImportLine, ImportLineError};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits::{self, RequestLimits};
@@ -23,6 +24,8 @@ use crate::memory::ClientMemoryBudget;
 const WINDOW_MEMORY_BYTES: usize = 2 * limits::IMPORT_WINDOW_BYTES_MAX;
 /// Bytes of lines that an import may buffer without a reservation.
 const SMALL_BYTES: usize = 2 << 10;
+/// The field that marks a line as a continuation.
+const MORE: &[u8] = b"\"more\"";
 
 /// Reads a body line by line, buffering only the current line and its chunk. It waits for memory
 /// before it reads more than a few lines, which bounds the memory of all imports together.
@@ -124,6 +127,11 @@ pub(super) fn parse_line(text: &[u8], default_db: Database) -> Result<ImportLine
         ImportLineError::BadValue(detail) => ops::invalid_value_error(ErrorCode::BadValue, "", &detail),
         ImportLineError::ValueTooLong(error) => ops::invalid_value_error(ErrorCode::TooLarge, "", &error.to_string()),
     })
+}
+
+/// Whether a bad line may be a continuation. The mark comes last, so a line that is cut short has lost it.
+pub(super) fn may_continue_collection(text: &[u8]) -> bool {
+    text.windows(MORE.len()).any(|it| it == MORE) || serde_json::from_slice::<IgnoredAny>(text).is_err()
 }
 
 /// Fails if a value or an item of the line is too large for `node`.

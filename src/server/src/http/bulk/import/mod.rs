@@ -55,8 +55,6 @@ const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjso
 
 /// How long an import waits for more lines to fill a batch: a slow sender must not keep other imports waiting.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
-/// The field that marks a line as a continuation.
-const MORE: &[u8] = b"\"more\"";
 
 const GROUP_KEYS_MAX: usize = 256;
 /// Most bytes of a key and its value that share a request with other keys, so that the request fits into a log entry.
@@ -322,8 +320,8 @@ impl ImportJob<'_> {
                     return Ok(false);
                 };
                 let line = self.parse_line(&text, deadline).await;
-                // The collection before a bad line is whole, unless that line was meant to continue it.
-                window.ends_collection = line.is_err() && !text.windows(MORE.len()).any(|it| it == MORE);
+                // The collection before a bad line is whole, unless that line may be meant to continue it.
+                window.ends_collection = line.is_err() && !lines::may_continue_collection(&text);
                 (line?, text)
             };
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);

@@ -34,6 +34,9 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 const STAGED_ITEMS_ARE_GONE: Failure =
     Failure::custom("ERR its first items were evicted, or have waited too long for the rest");
 
+/// A field that keeps a staged hash in being while its own fields expire, so that a missing one has been lost.
+const PLACEHOLDER_FIELD: &str = "\0steadfast:staged";
+
 /// Most commands that add items in one request. Each field with a deadline of its own takes one.
 const ADD_CALLS_MAX: usize = 512;
 
@@ -228,13 +231,17 @@ impl ImportWriter<'_> {
         // A TTL has a maximum, which a deadline may exceed.
         let due_ms = |TtlMs(ms)| if let ImportExpiry::At(due_ms) = record.expiry { due_ms } else { now_ms + ms };
         let deadline = ttl.map(|ttl| LogTime(due_ms(ttl).saturating_add_signed(lead_ms).min(i64::MAX.unsigned_abs())));
-        let calls = vec![call_on(staging, "EXISTS", []), RedisCall::name_staged(staging, key, deadline, false)];
+        let mut calls = vec![call_on(staging, "EXISTS", [])];
+        if part.may_be_empty {
+            calls.extend([call_on(staging, "HDEL", [PLACEHOLDER_FIELD.into()]), call_on(staging, "EXISTS", [])]);
+        }
+        calls.push(RedisCall::name_staged(staging, key, deadline, false));
         let done = self.replace_key(key, batch(key, self.if_absent.then_some(Revision(0)), calls), 0).await?;
         match replies_of(done.body, false)?.as_deref() {
             None => Ok(ImportLineOutcome::Kept),
-            Some([RedisReply::Integer(0), _]) if part.may_be_empty => Ok(ImportLineOutcome::Expired),
-            Some([RedisReply::Integer(0), _]) => Err(items_refused(&STAGED_ITEMS_ARE_GONE, false)),
-            Some([_, RedisReply::Failed(why)]) => Err(items_refused(why, false)),
+            Some([RedisReply::Integer(0), ..]) => Err(items_refused(&STAGED_ITEMS_ARE_GONE, false)),
+            Some([.., RedisReply::Integer(0), _]) => Ok(ImportLineOutcome::Expired),
+            Some([.., RedisReply::Failed(why)]) => Err(items_refused(why, false)),
             Some(_) => Ok(ImportLineOutcome::Stored),
         }
     }
@@ -258,6 +265,9 @@ impl ImportWriter<'_> {
             }
             let Ok(ttl) = expiry.remaining_ttl(self.node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
             let mut calls = vec![call_on(key, if in_part { "EXISTS" } else { "DEL" }, [])];
+            if part.may_be_empty && !in_part && !is_in_place {
+                calls.push(call_on(key, "HSET", [PLACEHOLDER_FIELD.into(), Bytes::new()]));
+            }
             for call in adds.drain(..count_for_one_request(&adds)) {
                 let call = self.node.commands().validate_call(call.db, call.operation, call.args);
                 calls.push(call.map_err(|why| items_refused(&why, in_part && is_in_place))?);
@@ -275,7 +285,7 @@ impl ImportWriter<'_> {
             let Some(replies) = replies_of(done.body, in_part && is_in_place)? else {
                 return Ok(ImportLineOutcome::Kept);
             };
-            if in_part && !part.may_be_empty && replies[0] == RedisReply::Integer(0) {
+            if in_part && !(part.may_be_empty && is_in_place) && replies[0] == RedisReply::Integer(0) {
                 // It expired, or was evicted or deleted: the later items must not look like the whole collection.
                 let removed = self.write(batch(key, Some(done.header.applied), vec![call_on(key, "DEL", [])])).await;
                 return removed.map(|_| ImportLineOutcome::Expired).map_err(|error| self.to_store_error(&error, true));
