@@ -366,7 +366,7 @@ fn partial_restore_checks_for_room_although_the_role_lacks_memory_usage() {
 fn run_beside_s3(script: &str) -> (i32, String) {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
     // The command looks beside itself first.
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target folder is writable");
     let tools = directory.path().display();
     let set_up = r#"mkdir bucket; steadfast put key value
         cat > "$tools/steadfast-storage" <<'END'
