@@ -540,7 +540,14 @@ fn a_resumed_import_has_the_user_decide_on_keys_that_a_flush_may_have_deleted() 
         let cut =
             Command::new(PROGRAM).args(import.split(' ')).args(["--endpoint", &relay]).current_dir(folder).output();
         assert_eq!(cut.expect("the program starts").status.code(), Some(7));
-        assert!(crate::redis::RedisTextClient::connect(port).run_command("FLUSHALL").contains("OK"));
+        // A shard remembers the keys of a small flush.
+        let mut client = crate::redis::RedisTextClient::connect(port);
+        assert!(
+            client
+                .run_command("EVAL \"for i = 1, 9000 do redis.call('SET', i, i) end return 9000\" 0")
+                .contains("9000")
+        );
+        assert!(client.run_command("FLUSHALL").contains("OK"));
         expect_success(&run("put k00002 newer"));
         let stopped = run(&format!("{import} --resume"));
         assert_eq!(cluster.get(0, "k00001"), None, "{import}");

@@ -155,7 +155,7 @@ pub enum PeerRequestKind {
     /// Ends scripts, and tells which they were.
     LastingKill = 69,
     /// A [`Self::KeyCounts`] that also counts the hashes with expiring fields.
-    KeyAndHashCounts = 74,
+    KeyAndHashCounts = 70,
 }
 
 impl PeerRequestKind {

@@ -172,7 +172,7 @@ fn slowly_growing_list_does_not_evict_the_whole_cache() {
         let words = vec![script.into(), "1".into(), "early".into(), value.clone()];
         let response = ask("EVAL", words).await.expect("it is answered");
         let response = format!("{response:?}");
-        assert!(response.contains("OutOfMemory, message: \"a key may not grow past"), "{response}");
+        assert!(response.contains("OutOfMemory") && response.contains("a key may not grow past"), "{response}");
         for number in 0..2 * most {
             put(&host, &format!("key {number}"), value.clone(), None).await.expect("room is made");
         }

@@ -88,8 +88,8 @@ fn a_quota_on_one_shard_undoes_a_write_on_both() {
                 assert_eq!(get_value(&hosts[2], key).await.is_some(), fits);
             }
         }
-        // The first is refused, and cannot borrow enough. The second is refused, borrows, and is sent again.
-        assert!(node.status().render_metrics().contains("steadfast_cross_shard_request_seconds_count 3\n"));
+        // The first is refused, and cannot borrow enough. The second takes the room of its other shard.
+        assert!(node.status().render_metrics().contains("steadfast_cross_shard_request_seconds_count 2\n"));
     });
 }
 

@@ -101,7 +101,7 @@ fn calls_for_clients_have_stable_bytes() {
     assert_bytes(WAITERS, &update, &true, bytes);
     assert_bytes(KEY_COUNTS, &(), &Repeated(vec![(2, 1)]), "38 | | 0000000000000002 0000000000000001");
     let counts = Repeated(vec![KeyCounts { keys: 3, expiring_keys: 2, expiring_hashes: 1 }]);
-    assert_bytes(KEY_AND_HASH_COUNTS, &(), &counts, "4a | | 0000000000000003 0000000000000002 0000000000000001");
+    assert_bytes(KEY_AND_HASH_COUNTS, &(), &counts, "46 | | 0000000000000003 0000000000000002 0000000000000001");
 
     let names = PubSubQuery::Names { interest: SubscriptionKind::ShardChannel, pattern: "*".into() };
     assert_bytes(PUBSUB_QUERY, &names, &raw("b"), "27 | 01 00 02 00000001 2a | 62");
