@@ -1,6 +1,6 @@
 //! A quota is the namespace's, however its keys are spread over the shards.
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use steadfast_cluster::membership::changes::MembershipChangeRequest::Split;
 use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::entry::call::RedisReply;
@@ -8,7 +8,7 @@ use steadfast_state::entry::eviction::EvictionPolicy::{self, AllKeysLru, NoEvict
 
 use super::cross_shard::{bootstrap, call, leader_of, parse, shard_of};
 use super::namespaces::{set_namespace, test_namespace};
-use super::reshards::{bootstrap_shards, split_and_merge};
+use super::reshards::{bootstrap_shards, split_and_merge, wait_until};
 use super::sessions::{deadline, open, run};
 use super::*;
 use crate::keys::blocking::{FillPolicy, LongPollRead};
@@ -393,5 +393,64 @@ fn known_fault_a_shard_evicts_just_after_another_has_freed_room() {
             );
             call(&hosts[0], &["DEL", "job{b}"]).await.unwrap();
         }
+    });
+}
+
+// See Known faults: a namespace counts uses only while it has a quota and a policy that needs them.
+#[test]
+#[should_panic(expected = "after noeviction, a key in use is evicted")]
+fn known_fault_a_namespace_that_begins_to_evict_knows_of_no_earlier_read() {
+    for earlier_policy in [AllKeysLru, NoEviction] {
+        with_hosts(3, |hosts, _| async move {
+            bootstrap_with_quota(&hosts, 1, earlier_policy).await;
+            assert_eq!(fill(&hosts[0], "a", KEYS_MAX).await, KEYS_MAX);
+            let in_use: Vec<_> = (0..10).map(|number| key_and_value("a", number).0).collect();
+            for key in &in_use {
+                assert!(get_value(&hosts[0], key).await.is_some());
+            }
+            sleep(Duration::from_secs(2)).await;
+            set_namespace(&hosts[0], test_namespace("job", Some((KEYS_MAX * KEY_BYTES / 2) as u64), AllKeysLru)).await;
+            assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX / 2);
+            for key in &in_use {
+                assert!(get_value(&hosts[0], key).await.is_some(), "after {earlier_policy}, a key in use is evicted");
+            }
+        });
+    }
+}
+
+// See Known faults: only pinned keys borrow there, since the next pass would have a larger share evicted again.
+#[test]
+#[should_panic(expected = "a value that fits the quota is refused")]
+fn known_fault_a_namespace_that_evicts_refuses_a_value_larger_than_a_share() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 2, AllKeysLru).await;
+        let large = "x".repeat(40 * KEY_BYTES);
+        assert_eq!(call(&hosts[0], &["SET", "job{a}", &large]).await, Ok(RedisReply::Done));
+        assert_eq!(count_keys_later(&hosts[0]).await, 1);
+        let renamed = call(&hosts[0], &["RENAME", "job{a}", "job{b}"]).await.unwrap();
+        assert_eq!(renamed, RedisReply::Done, "a value that fits the quota is refused");
+    });
+}
+
+// See Known faults: a prepared part counts against its shard's share only once it is applied.
+#[test]
+#[should_panic(expected = "the namespace exceeds its quota")]
+fn known_fault_a_write_takes_the_room_of_a_prepared_commit() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_with_quota(&hosts, 2, NoEviction).await;
+        fabric.set_latency(Duration::from_millis(4), Duration::from_millis(6));
+        let shard = shard_of(&hosts, "job{a}");
+        assert_eq!(shard_of(&hosts, "job{e}"), shard);
+        let leader = &hosts[leader_of(&hosts, shard)];
+        let replica = leader.node.inner.replicas.get(shard).expect("it leads");
+        // The quota holds two of these.
+        let value = "x".repeat(25 * KEY_BYTES);
+        let across = async { call(leader, &["MSET", "job{a}", &value, "job{b}", &value]).await };
+        let beside = async {
+            wait_until(|| !replica.prepared_parts().is_empty()).await;
+            call(leader, &["SET", "job{e}", &value]).await.unwrap();
+        };
+        assert_eq!(join(across, beside).await.0, Ok(RedisReply::Done));
+        assert!(count_keys_later(leader).await <= 2, "the namespace exceeds its quota");
     });
 }
