@@ -166,6 +166,26 @@ fn clients_whose_turns_are_on_different_keys_pop_in_order() {
     });
 }
 
+// See Known faults: a client that its first key wakes pops at once, and any other reads its other shards first.
+#[test]
+#[should_panic(expected = "another client has got item1")]
+fn known_fault_clients_whose_keys_are_in_several_shards_overtake_each_other() {
+    with_nodes(3, 2, async |nodes| {
+        nodes.network.set_latency(Duration::from_micros(100), Duration::from_millis(5));
+        // Either shard may be the first to apply the pushes, and so to give a turn.
+        for at in (0..3).cycle().take(12) {
+            for (high, low) in [("a", "b"), ("b", "a")] {
+                let mut first = nodes.block(at, &format!("BLMPOP 0 2 {high} {low} LEFT")).await;
+                let mut second = nodes.block(at, &format!("BLMPOP 0 2 {high} {low} LEFT COUNT 10")).await;
+                nodes.ask(0, &format!("MULTI\r\nRPUSH {high} item1 item2\r\nRPUSH {low} item3\r\nEXEC")).await;
+                expect_item(&mut first, 1).await;
+                expect_item(&mut second, 2).await;
+                assert_eq!(nodes.ask(0, &format!("DEL {low}")).await, ":1");
+            }
+        }
+    });
+}
+
 #[test]
 fn an_http_request_leaves_the_item_to_a_blocked_client() {
     with_nodes(3, 1, async |nodes| {
