@@ -284,3 +284,22 @@ async fn still_leads_in(shard: &Shard, term: Option<LeaderTerm>, deadline: Insta
         && shard.linearizable_barrier(deadline).await.is_ok()
         && shard.leader_position().map(|position| position.term) == term
 }
+
+#[cfg(test)]
+mod tests {
+    use steadfast_codec::Decode;
+    use steadfast_codec::types::ReplicaId;
+    use steadfast_state::entry::two_phase::CommitId;
+
+    use super::*;
+
+    #[test]
+    fn an_offered_piece_has_stable_bytes() {
+        let id = CommitId { term: LeaderTerm { number: 4, leader: ReplicaId(5) }, sequence: 6 };
+        let step = TwoPhaseStep::Append { id, offset: 7, writes: Bytes::from_static(b"w") };
+        let offer = ParticipantStep::OfferPiece { pause_max: Duration::from_millis(3), step };
+        let golden = b"\x0b\0\0\0\x03\x02\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\x07\0\0\0\x01w";
+        assert_eq!(offer.to_bytes(), golden[..]);
+        assert_eq!(ParticipantStep::from_bytes(&golden[..]), Ok(offer));
+    }
+}

@@ -654,6 +654,15 @@ mod tests {
     }
 
     #[test]
+    fn questions_about_expiring_hashes_and_shares_have_stable_bytes() {
+        assert_eq!(WorkspaceRequest::ExpiringHashes.to_bytes(), b"\x0b"[..]);
+        assert_eq!(WorkspaceReply::ExpiringHashes(vec![7]).to_bytes(), b"\x0b\0\0\0\x01\0\0\0\0\0\0\0\x07"[..]);
+        assert_eq!(WorkspaceRequest::Shares.to_bytes(), b"\x0c"[..]);
+        let shares = WorkspaceReply::Shares(ShardShares { table: Arc::default(), usage: vec![9] });
+        assert_eq!(shares.to_bytes(), b"\x0c\0\0\0\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x09"[..]);
+    }
+
+    #[test]
     fn only_open_savepoints_keep_a_version_of_a_value() {
         let mut workspace = Workspace::new(Keyspace::default(), LogTime(1), ReleaseVersion::LATEST);
         let key = Key::try_from(Bytes::from("k")).unwrap();
