@@ -4,8 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join;
-use steadfast_codec::types::{NodeId, Revision};
-use steadfast_raft::node::api::ReadConsistency;
+use steadfast_cluster::membership::changes::MembershipChangeRequest::SetReplicas;
+use steadfast_codec::types::{NodeId, ReplicaRole, Revision};
+use steadfast_raft::node::api::{BootstrapRequest, ReadConsistency};
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -13,9 +14,13 @@ use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 use steadfast_sys::memory::ProcessMemory;
 use tokio::time::{Instant, sleep};
 
-use super::cross_shard::{call, leader_of, parse, shard_of};
+use super::cross_shard::{call, hosts_of, leader_of, parse, shard_of};
 use super::eviction::{assert_replicas_equal, bootstrap_with_policy, put};
-use super::{PATIENCE, SHARD, SimHost, SimHostOptions, SimNetwork, bootstrap_one_shard, start_fresh_host, with_hosts};
+use super::reshards::{shards_of, wait_until};
+use super::{
+    PATIENCE, SHARD, SimHost, SimHostOptions, SimNetwork, bootstrap_one_shard, bootstrap_request, start_fresh_host,
+    with_hosts,
+};
 use crate::admin::backup::BackupKind;
 use crate::admin::follow::FollowRequest;
 
@@ -36,9 +41,14 @@ fn measure_memory<const HOST: usize>() -> u64 {
 }
 
 async fn start_lending_hosts(fabric: &SimNetwork) -> Vec<SimHost> {
-    let measures: [fn() -> u64; 3] = [measure_memory::<0>, measure_memory::<1>, measure_memory::<2>];
+    start_so_many_lending_hosts(fabric, 3).await
+}
+
+async fn start_so_many_lending_hosts(fabric: &SimNetwork, count: usize) -> Vec<SimHost> {
+    let measures: [fn() -> u64; 5] =
+        [measure_memory::<0>, measure_memory::<1>, measure_memory::<2>, measure_memory::<3>, measure_memory::<4>];
     let mut hosts = Vec::new();
-    for (host, measure) in measures.into_iter().enumerate() {
+    for (host, measure) in measures.into_iter().enumerate().take(count) {
         let options = SimHostOptions {
             memory: Some(ProcessMemory::new(LIMIT_BYTES, measure)),
             memory_bytes_max: Some(OWN_BYTES),
@@ -215,6 +225,50 @@ fn a_node_whose_last_replica_catches_up_has_nothing_evicted() {
     });
 }
 
+/// Logs 80 entries. After each, a replica that is short of memory pauses for 250 ms if it has a view or makes room.
+async fn write_long_log(leader: &SimHost) {
+    for _ in 0..80 {
+        let mut calls = (0..130).map(|_| parse(leader, &["SET", TAG, "value"])).collect();
+        let ran = leader.node.keys().run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE);
+        ran.await.expect("the others have room");
+    }
+}
+
+#[test]
+fn a_node_keeps_its_loan_for_a_learner_longer_than_for_a_voter() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_so_many_lending_hosts(&fabric, 5).await;
+        let asked = BootstrapRequest { shards: 2, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
+        hosts[0].node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.expect("all are free");
+        sleep(Duration::from_secs(2)).await;
+        let set = hosts[0].node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE);
+        assert_eq!(set.await, Ok(true));
+        sleep(Duration::from_secs(10)).await;
+        let shard = shard_of(&hosts, TAG);
+        let leader = &hosts[leader_of(&hosts, shard)];
+        write_long_log(leader).await;
+
+        // The node that gets the learner has a replica that is current, too.
+        let other = shards_of(leader).into_iter().find(|it| *it != shard).expect("there are two");
+        let voters = hosts_of(&hosts, shard);
+        let short = hosts_of(&hosts, other).into_iter().find(|it| !voters.contains(it)).expect("they are spread");
+        let slow = &hosts[short].node.inner.replicas;
+        let turn = slow.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
+        SHORT_HOST.set(Some(short));
+        sleep(Duration::from_millis(200)).await;
+        leader.begin_change(&SetReplicas { count: 5 }).await.expect("there are five");
+        wait_until(|| slow.get(shard).is_some()).await;
+        sleep(Duration::from_secs(12)).await;
+        assert_eq!(slow.get(shard).map(|it| it.role()), Some(ReplicaRole::Learner), "it still catches up");
+
+        drop(turn);
+        sleep(Duration::from_millis(10)).await;
+        SHORT_HOST.set(None);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(slow.capacity.bytes_max(), Some(OWN_BYTES + LENDABLE_BYTES));
+    });
+}
+
 #[test]
 fn a_replica_that_lags_keeps_its_node_from_making_room_neither_for_long_nor_against_a_request() {
     for (wanted_bytes, seconds) in [(0, 10), (MIB, 1)] {
@@ -227,16 +281,10 @@ fn a_replica_that_lags_keeps_its_node_from_making_room_neither_for_long_nor_agai
             let (leader, follower) = (&hosts[leader], (leader + 1) % 3);
             let slow = &hosts[follower].node.inner;
             let replica = slow.replicas.get(shard).expect("every host has one");
-            // Beside a view, the follower pauses for 250 ms after each of these pipelines.
             let _view = replica.read_applied_state().state.view_marker();
             let turn = slow.replicas.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
             SHORT_HOST.set(Some(follower));
-            for _ in 0..80 {
-                let mut calls = (0..130).map(|_| parse(leader, &["SET", TAG, "value"])).collect();
-                let ran =
-                    leader.node.keys().run_calls(&mut calls, ReadConsistency::default(), Instant::now() + PATIENCE);
-                ran.await.expect("the others have room");
-            }
+            write_long_log(leader).await;
             sleep(Duration::from_millis(500)).await;
             drop(turn);
             sleep(Duration::from_secs(1)).await;
