@@ -33,6 +33,7 @@ const SESSION_TTL_MS: u64 = 4_000;
 /// The quota holds so many keys, of so many accounted bytes.
 const QUOTA_KEYS: u64 = 40;
 const QUOTA_KEY_BYTES: u64 = 200;
+const RENAMED_KEYS: usize = 12;
 
 struct ChangingCluster {
     site: Arc<Site>,
@@ -64,7 +65,7 @@ async fn run_changes(seed: u64) {
     let site = Site::start(&format!("seed={seed} nodes={nodes} shards={shards} clocks_ms={clocks}")).await;
     site.commands(&for_expiring_keys(|key| format!("SET {key} v PX {KEY_TTL_MS}"))).await;
     let mut cluster = ChangingCluster { site, cached: BTreeSet::new(), ttls_set_at: Instant::now() };
-    let (quota, policy) = (QUOTA_KEYS * QUOTA_KEY_BYTES, pick(&["noeviction", "allkeys-lru"]));
+    let (quota, policy) = (QUOTA_KEYS * QUOTA_KEY_BYTES, pick(&["noeviction", "volatile-lru", "allkeys-lru"]));
     cluster.send(&format!(r#"PUT /v1/namespaces/n {{"prefix":"n:","quota":"{quota}B","policy":"{policy}"}}"#)).await;
     for step in 0..STEPS {
         cluster.fill_namespace(step).await;
@@ -76,8 +77,12 @@ async fn run_changes(seed: u64) {
         }
         cluster.check_keys().await;
     }
-    if policy == "noeviction" {
+    // The namespace's keys have no TTL, so a volatile policy evicts none.
+    if policy != "allkeys-lru" {
         cluster.check_quota_is_exact().await;
+        cluster.rename_beside_a_change().await;
+        cluster.check_quota_is_exact().await;
+        cluster.check_keys().await;
     }
 }
 
@@ -124,6 +129,27 @@ impl ChangingCluster {
             let is_accepted = self.cache(format!("n:{number}")).await;
             assert!(is_accepted == (number < QUOTA_KEYS), "a quota is not exact: key {number}");
         }
+    }
+
+    /// A key of a full namespace gets into another shard only if its commit moves the shares too.
+    async fn rename_beside_a_change(&mut self) {
+        let keys = self.cached.iter().cloned().sample(&mut task_rng(), RENAMED_KEYS);
+        self.begin_change().await;
+        for key in keys {
+            // Letters in place of the digits give another slot, and the same size.
+            let letter = |it: char| it.to_digit(10).and_then(|digit| char::from_digit(10 + digit, 36)).unwrap_or(it);
+            let renamed: String = key.chars().map(letter).collect();
+            let rename = [format!("RENAME {key} {renamed}")];
+            if self.site.try_commands(&rename).await.is_none() {
+                // No room moves while a shard lacks a leader, or the newest namespaces.
+                self.site.wait_for_rest().await;
+                assert!(self.site.try_commands(&rename).await.is_some(), "a full namespace refuses a RENAME");
+            }
+            self.cached.remove(&key);
+            self.cached.insert(renamed);
+            sleep(pick(&[Duration::ZERO, SECOND / 50, SECOND / 5])).await;
+        }
+        self.site.wait_for_rest().await;
     }
 
     async fn check_keys(&self) {
