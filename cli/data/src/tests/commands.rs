@@ -139,7 +139,7 @@ fn a_switch_keeps_its_mark_and_so_copies_no_keys_while_closed() {
         let source = clusters[0].2;
         fill(source).await;
         // The switch ends it.
-        post(source, "/v1/sessions", json!({ "ttl_ms": 600_000 })).await;
+        request(source, "POST /v1/sessions?ttl=10m", "").await;
         let line = "--quiet --endpoint http://m1:7301 stream --to http://m2:7301";
         let stream = Box::pin(run_line(clusters, line, async |_: &str, _: &FollowRequest| {}));
         timeout(Duration::from_secs(10), stream).await.unwrap_err();
@@ -164,7 +164,7 @@ fn a_switch_keeps_its_mark_and_so_copies_no_keys_while_closed() {
 fn a_switch_ends_the_ephemeral_keys_of_the_former_source_with_their_sessions() {
     with_two_clusters(NodeTuning::default(), async |clusters| {
         let source = clusters[0].2;
-        let session = post(source, "/v1/sessions", json!({ "ttl_ms": 600_000 })).await;
+        let session = request(source, "POST /v1/sessions?ttl=10m", "").await;
         let ephemeral = format!("/v1/command?session={}", serde_json::from_slice::<Value>(&session).unwrap()["id"]);
         // Enough keys for a tree with branches, of which only some have an ephemeral key.
         let pairs = (0..1_000).flat_map(|number| [number.to_string(), "lasting".to_owned()]);
@@ -174,11 +174,15 @@ fn a_switch_ends_the_ephemeral_keys_of_the_former_source_with_their_sessions() {
         let line = "--quiet --endpoint http://m1:7301 stream --to http://m2:7301";
         let stream = Box::pin(run_line(clusters, line, async |_: &str, _: &FollowRequest| {}));
         timeout(Duration::from_secs(10), stream).await.unwrap_err();
-        let cut_over = format!("{line} --cut-over");
-        Box::pin(run_line(clusters, &cut_over, async |_: &str, _: &FollowRequest| {})).await.unwrap();
-        for (host, node, _) in clusters {
-            assert_eq!(node.keys().count_keys(Database::ZERO, deadline()).await, Ok(999), "{host}");
-        }
+        let keys_at_opening = Cell::new(None);
+        let before_step = async |_: &str, step: &FollowRequest| {
+            if matches!(step, FollowRequest::End(_) | FollowRequest::EndAt { .. }) {
+                keys_at_opening.set(clusters[0].1.keys().count_keys(Database::ZERO, deadline()).await.ok());
+            }
+        };
+        Box::pin(run_line(clusters, &format!("{line} --cut-over"), before_step)).await.unwrap();
+        assert_eq!(keys_at_opening.get(), Some(999), "they are gone before the standby can grant them anew");
+        assert_eq!(clusters[1].1.keys().count_keys(Database::ZERO, deadline()).await, Ok(999));
     });
 }
 
