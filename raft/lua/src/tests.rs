@@ -1,6 +1,6 @@
 use proptest::prelude::*;
-use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, ReleaseVersion, Slot, SlotMapEpoch};
+use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::script_host::ScriptHost;
 use steadfast_state::entry::call::{RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
@@ -154,6 +154,49 @@ fn messages_published_by_a_script_are_returned_with_its_reply() {
     let publishing = RedisReply::WithMessages(Box::new(RedisReply::Integer(5)), vec![message]);
     assert_eq!(eval_reply("return redis.call('publish', 'c', 'm') + 5"), publishing);
     assert_eval("redis.call('publish', 'c', 'm') error({err = 'MY a'})", "MY a");
+}
+
+/// Runs a test with as much stack as a server's threads have.
+fn with_server_stack(test: fn()) {
+    std::thread::Builder::new().stack_size(8 << 20).spawn(test).unwrap().join().unwrap();
+}
+
+/// Returns whether a script may reply with so many tables in each other. If so, the reply must be readable in the log.
+fn accepts_nesting(release: ReleaseVersion, first: &str, around: &str, depth: u16) -> bool {
+    let text = format!("{first} local t = 1 for _ = 1, {depth} do t = {around} end return t");
+    let LogCommand::Write(mut batch) = eval_command(&text, &["0"]) else { unreachable!("scripts are calls") };
+    batch.batch_options_mut().unwrap().release = release;
+    let reply = apply_on_both_replicas(&mut state_with_all_slots(), LogCommand::Write(batch));
+    assert!(RedisReply::from_bytes(reply.to_bytes()).is_ok(), "{text}");
+    reply.failure().is_none()
+}
+
+const PUBLISH: &str = "redis.call('publish', 'c', 'm')";
+
+/// Nodes before 0.6 halt at an entry that is nested over 32 deep, and count the messages as a level.
+#[test]
+fn reply_nests_no_deeper_than_older_nodes_decode() {
+    for (first, depth_max) in [("", 32), (PUBLISH, 31)] {
+        assert!(accepts_nesting(ReleaseVersion::V0_5, first, "{t}", depth_max));
+        assert!(!accepts_nesting(ReleaseVersion::V0_5, first, "{t}", depth_max + 1));
+    }
+}
+
+#[test]
+fn replies_and_json_nest_500_deep() {
+    with_server_stack(|| {
+        for first in ["", PUBLISH] {
+            for around in ["{t}", "{map = {a = t}}", "{set = {[t] = true}}"] {
+                assert!(accepts_nesting(ReleaseVersion::V0_6, first, around, 500), "{first} {around}");
+                assert!(!accepts_nesting(ReleaseVersion::V0_6, first, around, 501), "{first} {around}");
+            }
+        }
+        assert_eval(
+            r#"return #cjson.encode(cjson.decode(('{"a":'):rep(500) .. 1 .. ('}'):rep(500)))"#,
+            "Integer(3001)",
+        );
+        assert_eval("return (pcall(cjson.decode, ('['):rep(501) .. (']'):rep(501)))", "Nil");
+    });
 }
 
 #[test]
@@ -353,8 +396,8 @@ fn script_memory_is_limited() {
         "local t = {} for _ = 1, 14 do t = {t, t, t, t, t, t, t, t} end return #cmsgpack.pack(t)",
         "nothing was changed",
     );
-    // As deep as they go.
     assert_eval("return #cjson.encode(cjson.decode(('['):rep(128) .. (']'):rep(128)))", "Integer(256)");
+    // As deep as it goes.
     assert_eval("return type(cmsgpack.unpack(('\\145'):rep(127) .. '\\1'))", "table");
     assert_eval("return #{pcall(function() return unpack({}, 1, 100), 1 end)}", "Integer(3)");
     assert_eval("return unpack({5, 6}, 1, 100)", "Integer(5)");
