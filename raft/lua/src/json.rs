@@ -3,11 +3,12 @@
 use std::rc::Rc;
 
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
+use steadfast_state::entry::call::SCRIPT_DEPTH_MAX;
 
 use super::{ScriptRunState, error_with_location};
 
-/// Maximum table nesting: each level uses the thread's stack.
-const DEPTH_MAX: usize = 128;
+/// Maximum table nesting: each level uses the thread's stack, no more than a level of a reply does.
+const DEPTH_MAX: usize = SCRIPT_DEPTH_MAX as usize;
 /// Most significant digits of an encoded number, as in Lua.
 const PRECISION_MAX: usize = 14;
 /// Bytes of a string that are encoded between checks of the script's time and memory limits.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
 use steadfast_codec::{Feature, limits};
 use steadfast_state::commands::number::{float_for_client, format_float};
-use steadfast_state::entry::call::{DEPTH_MAX, RedisReply, VERBATIM_PREFIX_BYTES};
+use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::Failure;
 use steadfast_state::limit::SCRIPT_REPLY_TOO_LARGE;
 
@@ -80,7 +80,8 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, running: &ScriptRunSt
 pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<RedisReply, Failure> {
     let has_all_types = running.stage.borrow().release().has(Feature::LuaResp3);
     let bytes_left = limits::REPLY_BYTES_MAX.max(running.stage.borrow().reply_bytes_max());
-    LuaToRedisReplyConverter { running, has_all_types, bytes_left }.convert(value, DEPTH_MAX)
+    let depth_max = running.stage.borrow().reply_depth_max();
+    LuaToRedisReplyConverter { running, has_all_types, bytes_left }.convert(value, depth_max)
 }
 
 /// A reply being built. A shared table is counted once per reference.
@@ -92,7 +93,7 @@ struct LuaToRedisReplyConverter<'a> {
 }
 
 impl LuaToRedisReplyConverter<'_> {
-    fn convert(&mut self, value: &Value, depth: u8) -> Result<RedisReply, Failure> {
+    fn convert(&mut self, value: &Value, depth: u16) -> Result<RedisReply, Failure> {
         if let Value::Table(table) = value {
             return self.convert_table(table, depth);
         }
@@ -115,7 +116,7 @@ impl LuaToRedisReplyConverter<'_> {
         Ok(())
     }
 
-    fn convert_table(&mut self, table: &Table, depth: u8) -> Result<RedisReply, Failure> {
+    fn convert_table(&mut self, table: &Table, depth: u16) -> Result<RedisReply, Failure> {
         let failed = |error: mlua::Error| Failure::from(error.to_string());
         let too_deep = || Failure::limit_exceeded("the answer of the script has too many tables in tables");
         let depth = depth.checked_sub(1).ok_or_else(too_deep)?;

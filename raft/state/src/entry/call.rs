@@ -206,8 +206,11 @@ const WITH_CALLS: u8 = 19;
 /// The bytes before the text of a [`RedisReply::Verbatim`].
 pub const VERBATIM_PREFIX_BYTES: usize = 4;
 
-/// Maximum nesting of lists: as deep as a script's reply may be.
-pub const DEPTH_MAX: u8 = 32;
+/// Maximum nesting of a script's reply. Each level takes stack wherever a reply is built, decoded or dropped: up to
+/// 8 KiB without optimisation, where a server's threads have 8 MiB.
+pub const SCRIPT_DEPTH_MAX: u16 = 500;
+/// Maximum nesting that is decoded. A script's messages are one more level around its reply.
+pub const DEPTH_MAX: u16 = SCRIPT_DEPTH_MAX + 1;
 
 /// The number of bits in an operation's number. A call's database is encoded above them, where releases before 0.3 have
 /// zeros.
@@ -314,7 +317,7 @@ impl RedisReply {
         }
     }
 
-    fn decode_nested(input: &mut impl ByteSource, depth: u8) -> Result<Self, DecodeError> {
+    fn decode_nested(input: &mut impl ByteSource, depth: u16) -> Result<Self, DecodeError> {
         Ok(match input.read()? {
             NIL => Self::Nil,
             DONE => Self::Done,

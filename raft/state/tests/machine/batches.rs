@@ -64,7 +64,9 @@ fn batch_and_reply_encodings_are_stable() {
     let deep = (0..=DEPTH_MAX).fold(RedisReply::Nil, |inner, _| RedisReply::List(vec![inner]));
     let mut out = BytesMut::new();
     deep.put(&mut out);
-    assert!(RedisReply::get(&mut out.freeze()).is_err(), "lists within lists are bounded");
+    // With the stack of a server's thread.
+    let decoding = std::thread::Builder::new().stack_size(8 << 20).spawn(|| RedisReply::get(&mut out.freeze()));
+    assert!(decoding.unwrap().join().unwrap().is_err(), "lists within lists are bounded");
 }
 
 /// A node compares the upper bound with its memory first, and looks closer only past it.

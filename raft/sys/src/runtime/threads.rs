@@ -92,7 +92,11 @@ impl RuntimeHandlePool {
     pub fn build_runtime() -> io::Result<tokio::runtime::Runtime> {
         /// Blocking threads take jobs in turn, so with a longer time a few jobs a second keep all that a burst has started.
         const IDLE_TIME_MAX: Duration = Duration::from_millis(500);
-        Builder::new_current_thread().enable_all().thread_keep_alive(IDLE_TIME_MAX).build()
+        Builder::new_current_thread()
+            .enable_all()
+            .thread_keep_alive(IDLE_TIME_MAX)
+            .thread_stack_size(STACK_BYTES)
+            .build()
     }
 
     /// Starts threads until there are `count`, including the caller's, which runs `main`. All are active. At shutdown,

@@ -49,6 +49,7 @@ use crate::limit::{NEEDS_FULL_RUN, NEEDS_LOCKED_KEYS, NEEDS_OTHER_SHARDS};
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 
 mod precedence;
+mod reply;
 
 /// Redis's error for a request to kill a script while none runs.
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
@@ -613,13 +614,6 @@ impl ScriptScratchKeyspace {
         }
         self.published.push(message);
         Ok(RedisReply::from_count(receivers))
-    }
-
-    fn attach_published_messages(&mut self, reply: RedisReply) -> RedisReply {
-        match std::mem::take(&mut self.published) {
-            none if none.is_empty() => reply,
-            messages => RedisReply::WithMessages(Box::new(reply), messages),
-        }
     }
 
     fn run_non_data_command(&mut self, name: &[u8], args: &[Bytes]) -> Result<RedisReply, Failure> {
