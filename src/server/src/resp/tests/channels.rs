@@ -1,5 +1,6 @@
 //! Subscribers and their messages.
 
+use super::nodes::{PATIENCE, with_nodes};
 use super::*;
 
 impl RespTestClient {
@@ -155,5 +156,34 @@ fn a_field_that_gets_a_past_deadline_is_announced_as_deleted() {
         client.run_inline("HSET h a 1 b 1\r\nHEXPIREAT h 1 FIELDS 1 a\r\nHINCRBY h b 1").await;
         let heard = subscriber.read_until("hincrby").await;
         assert_eq!(Vec::from_iter(heard.split(' ').filter(|it| it.starts_with('h'))), ["hset", "hdel", "hincrby"]);
+    });
+}
+
+#[test]
+fn a_subscriber_is_not_notified_of_the_writes_before_it_subscribed() {
+    with_nodes(3, 1, async |nodes| {
+        assert_eq!(nodes.ask(0, "CONFIG SET notify-keyspace-events E$").await, "+OK");
+        for at in 0..3 {
+            let mut earlier = nodes.subscribe(at, "SUBSCRIBE __keyevent@0__:set").await;
+            let mut later = RespTestClient::connect(&nodes.ports[at]);
+            later.send("HELLO 3\r\nSET before 1\r\nSUBSCRIBE __keyevent@0__:set\r\nSET after 1\r\n").await;
+            for (subscriber, is_told) in [(&mut earlier, true), (&mut later, false)] {
+                let heard = tokio::time::timeout(PATIENCE, subscriber.read_until("after")).await.unwrap();
+                assert_eq!(heard.contains("before"), is_told, "at node {at}: {heard}");
+            }
+            // Simulated time, in which the other nodes apply these writes.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    });
+}
+
+/// An expiry has the revision of the write before it.
+#[test]
+fn a_subscriber_is_notified_when_a_key_from_before_expires() {
+    with_port(1, async |port| {
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline("CONFIG SET notify-keyspace-events Ex\r\nSET brief 1 PX 500").await;
+        client.send("SUBSCRIBE __keyevent@0__:expired\r\n").await;
+        assert!(tokio::time::timeout(PATIENCE, client.read_until("brief")).await.is_ok());
     });
 }
