@@ -168,6 +168,7 @@ impl<'a> KeysHandle<'a> {
             )?;
 
             self.inner.feed.note_write(request, &response.header);
+            self.inner.channels.note_write(&response.header);
 
             // Scripts may run several times before they commit, so what they publish is sent only now.
             if request.has_scripts() {

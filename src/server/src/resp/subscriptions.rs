@@ -106,6 +106,7 @@ impl RedisSubscriptions {
             self.regroupings = self.port.node.regroupings();
         }
         if subscribes {
+            self.port.node.events().skip_earlier_notifications();
             let subscriber = self.subscriber.get_or_insert_with(|| {
                 let client = Arc::clone(&self.client);
                 self.port.node.events().new_subscriber(move || client.abort())

@@ -25,7 +25,7 @@ use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::replicas::LocalReplicas;
 
 use self::notifications::KeyspaceNotifications;
-use self::registry::SubscriptionRegistry;
+use self::registry::{NumberedSubscription, SubscriptionRegistry};
 use self::relay::PubSubRelay;
 use super::EventsHandle;
 use super::watch::ChangeFeed;
@@ -153,7 +153,7 @@ impl PubSubBroker {
             relay.wait_for_capacity().await;
         }
         let _order = self.order.lock();
-        let recipients = registry.recipients(to, channel);
+        let recipients = registry.recipients(to, channel, |_| true);
         let mut count = PendingPublishReply::new(recipients.len());
         if recipients.is_empty() && peers.is_empty() {
             return count;
@@ -166,7 +166,7 @@ impl PubSubBroker {
 
     /// Delivers a message to local subscribers, and returns their number.
     fn deliver_locally(&self, to: SubscriptionKind, channel: &[u8], payload: &[u8]) -> usize {
-        self.deliver_to_some(to, channel, payload, true)
+        self.deliver_to_some(to, channel, payload, |_| true)
     }
 
     fn deliver_to_some(
@@ -174,12 +174,11 @@ impl PubSubBroker {
         to: SubscriptionKind,
         channel: &[u8],
         payload: &[u8],
-        with_cluster_clients: bool,
+        is_chosen: impl Fn(&NumberedSubscription) -> bool,
     ) -> usize {
         let registry = &self.registry;
         let _order = self.order.lock();
-        let mut recipients = registry.recipients(to, channel);
-        recipients.retain(|(backlog, _)| with_cluster_clients || !backlog.is_of_cluster_client);
+        let recipients = registry.recipients(to, channel, is_chosen);
         if recipients.is_empty() {
             return 0;
         }
@@ -224,7 +223,7 @@ mod tests {
         }
 
         fn publish(&self, to: SubscriptionKind, channel: &str, payload: &[u8]) -> usize {
-            let recipients = self.registry.recipients(to, channel.as_bytes());
+            let recipients = self.registry.recipients(to, channel.as_bytes(), |_| true);
             let message = PubSubMessage::new(to, channel.as_bytes(), payload, self.registry.queued_bytes());
             self.registry.deliver(&message, recipients)
         }

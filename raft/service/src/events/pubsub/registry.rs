@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -55,6 +56,8 @@ impl Default for PubSubMemoryBudget {
 #[derive(Debug, Default)]
 pub(super) struct SubscriptionRegistry {
     subscriptions: Mutex<SubscriptionTable>,
+    /// How many subscriptions have ever been made.
+    made: AtomicU64,
     queued_bytes: QueuedBytesCounter,
     pub(super) budget: OnceLock<PubSubMemoryBudget>,
     /// Has the census in which this node's scripts count subscribers.
@@ -62,8 +65,16 @@ pub(super) struct SubscriptionRegistry {
     pub(super) changes: CensusChanges<(SubscriptionKind, Bytes)>,
 }
 
-/// The backlogs of some subscribers, by the subscribers' numbers.
-type SubscribersById = BTreeMap<u64, Arc<SubscriberBacklog>>;
+/// One subscriber's subscription to one name.
+#[derive(Debug)]
+pub(super) struct NumberedSubscription {
+    /// How many subscriptions the node had made before.
+    pub(super) number: u64,
+    pub(super) backlog: Arc<SubscriberBacklog>,
+}
+
+/// The subscriptions to a name, by the subscribers' numbers.
+type SubscribersById = BTreeMap<u64, NumberedSubscription>;
 
 /// Who subscribes to which channels and patterns at one node.
 #[derive(Debug, Default)]
@@ -71,7 +82,7 @@ struct SubscriptionTable {
     /// The subscribers, by [`SubscriptionKind`] and name.
     names: [BTreeMap<Bytes, SubscribersById>; 3],
     /// All subscribers, by number.
-    all: SubscribersById,
+    all: BTreeMap<u64, Arc<SubscriberBacklog>>,
     last: u64,
     /// The memory that all subscriptions take.
     bytes: usize,
@@ -103,6 +114,10 @@ impl SubscriptionRegistry {
         self.changes.note((kind, name.clone()));
     }
 
+    pub(super) fn subscriptions_made(&self) -> u64 {
+        self.made.load(SeqCst)
+    }
+
     pub(super) fn has_subscriptions(&self) -> bool {
         0 < self.subscriptions.lock().bytes
     }
@@ -121,19 +136,22 @@ impl SubscriptionRegistry {
         &self.queued_bytes
     }
 
-    /// Returns the recipients of a message, each once per matching subscription, with the pattern that matched, if any.
+    /// Returns the recipients of a message, each once per chosen subscription that matches, with its pattern, if any.
     pub(super) fn recipients(
         &self,
         to: SubscriptionKind,
         channel: &[u8],
+        is_chosen: impl Fn(&NumberedSubscription) -> bool,
     ) -> Vec<(Arc<SubscriberBacklog>, Option<Bytes>)> {
         let listeners = self.subscriptions.lock();
         let named = listeners.names[to as usize].get(channel).into_iter().flat_map(SubscribersById::values);
-        let mut recipients: Vec<_> = named.map(|it| (Arc::clone(it), None)).collect();
+        let mut recipients: Vec<_> =
+            named.filter(|it| is_chosen(it)).map(|it| (Arc::clone(&it.backlog), None)).collect();
         if to == SubscriptionKind::Channel {
             let patterns = &listeners.names[SubscriptionKind::Pattern as usize];
             for (pattern, listening) in patterns.iter().filter(|(it, _)| glob_matches(it, channel)) {
-                recipients.extend(listening.values().map(|it| (Arc::clone(it), Some(pattern.clone()))));
+                let chosen = listening.values().filter(|it| is_chosen(it));
+                recipients.extend(chosen.map(|it| (Arc::clone(&it.backlog), Some(pattern.clone()))));
             }
         }
         recipients
@@ -258,7 +276,8 @@ impl Subscriber {
         let known = named.get_key_value(name).map(|(name, _)| name.clone());
         let name = known.unwrap_or_else(|| Bytes::copy_from_slice(name));
         let listening = named.entry(name.clone()).or_default();
-        listening.insert(self.backlog.number, Arc::clone(&self.backlog));
+        let number = self.registry.made.fetch_add(1, SeqCst);
+        listening.insert(self.backlog.number, NumberedSubscription { number, backlog: Arc::clone(&self.backlog) });
         let bytes = SUBSCRIPTION_BYTES + name.len();
         listeners.bytes += bytes;
         self.registry.recount(&listeners, interest, &name);

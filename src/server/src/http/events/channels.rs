@@ -110,6 +110,7 @@ impl HttpSubscription {
         }
         let dropped = Arc::new(Notify::new());
         let notify = Arc::clone(&dropped);
+        node.events().skip_earlier_notifications();
         let mut subscriber = node.events().new_subscriber(move || notify.notify_one());
         for (name, interest) in
             [(QueryParam::Channels, SubscriptionKind::Channel), (QueryParam::Patterns, SubscriptionKind::Pattern)]

@@ -12,6 +12,8 @@
 //!    to each other every second.
 //! 2. A node confirms the setting once its watches are open, so the next write is notified.
 //! 3. A shard without a leader delays only its own notifications.
+//! 4. A subscription gets no notification of a write that this node had applied or acknowledged before, unless that
+//!    write spans shards. See [`horizons`].
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -20,11 +22,11 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join, join_all};
 use parking_lot::Mutex;
-use steadfast_codec::types::ShardId;
+use steadfast_codec::types::{Revision, ShardId};
 use steadfast_codec::{ByteSink, ByteSource, CollectMap, Decode, DecodeError, Encode, Feature, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody};
 use steadfast_io::transport::frame::PeerRequestKind;
-use steadfast_raft::node::api::RequestError;
+use steadfast_raft::node::api::{RequestError, ResponseHeader};
 use steadfast_raft::replica::history::WatchEventCursor;
 use steadfast_state::entry::meta::{MetaCommand, RecordedNotifyFlags};
 use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
@@ -32,11 +34,13 @@ use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::runtime::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::horizons::NotifyHorizons;
 use super::{PubSubBroker, SubscriptionKind};
 use crate::events::EventsHandle;
 use crate::events::watch::{PrefixWatch, WatchItem};
 use crate::{Node, NodeInner};
 
+mod horizons;
 mod names;
 
 pub(crate) const NOTIFY_FLAGS: PeerCall<NotifySetting, ()> =
@@ -47,6 +51,7 @@ pub(crate) const NOTIFY_FLAGS: PeerCall<NotifySetting, ()> =
 pub(super) struct KeyspaceNotifications {
     setting: watch::LatestValueSender<NotifySetting>,
     is_watching: watch::LatestValueSender<bool>,
+    horizons: NotifyHorizons,
 }
 
 /// A value of `notify-keyspace-events` as nodes exchange it. The highest version wins.
@@ -107,6 +112,16 @@ impl KeyspaceNotifications {
 impl<'a> EventsHandle<'a> {
     pub fn notify_flags(self) -> NotifyFlags {
         self.inner.channels.notifications.setting().flags
+    }
+
+    /// Has the subscriptions that are made from now on skip the notifications of earlier writes.
+    pub fn skip_earlier_notifications(self) {
+        let PubSubBroker { replicas, registry, notifications, .. } = &self.inner.channels;
+        let applied_here = |shard: ShardId| {
+            let progress = replicas.get(shard).map(|replica| replica.watch_progress());
+            progress.as_ref().map_or(Revision(0), |it| it.borrow().applied)
+        };
+        notifications.horizons.set(applied_here, || registry.subscriptions_made());
     }
 
     /// Sets `notify-keyspace-events` for the cluster. A node that cannot be reached gets the setting later.
@@ -201,6 +216,13 @@ impl PubSubBroker {
         }
     }
 
+    /// Notes a write that this node is about to acknowledge. If another node leads, the replica here may lack it.
+    pub(crate) fn note_write(&self, header: &ResponseHeader) {
+        if header.node != self.ctx.node_id() {
+            self.notifications.horizons.note_acknowledged(header.shard, header.applied);
+        }
+    }
+
     pub(crate) async fn handle_notify_flags(&self, setting: NotifySetting) {
         self.notifications.adopt_setting(setting).await;
     }
@@ -230,6 +252,7 @@ impl PubSubBroker {
         start: Option<WatchEventCursor>,
         mut watch: Option<PrefixWatch>,
     ) {
+        let horizons = self.notifications.horizons.keep(shard);
         // Nobody else would learn of a gap: the protocol has no message for it.
         let mut warned: Option<Instant> = None;
         while !watch.as_ref().is_some_and(PrefixWatch::has_ended) {
@@ -241,7 +264,9 @@ impl PubSubBroker {
                 continue;
             };
             match open.next_item().await {
-                Ok(Some(WatchItem::Event(_, event))) => self.publish_keyspace_event(&event),
+                Ok(Some(WatchItem::Event(_, event))) => {
+                    self.publish_keyspace_event(&event, horizons.audience(&event, self.registry.subscriptions_made()));
+                }
                 Ok(Some(WatchItem::Gap(_)))
                     if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
                 {
@@ -255,7 +280,8 @@ impl PubSubBroker {
         }
     }
 
-    fn publish_keyspace_event(&self, event: &KeyEvent) {
+    /// Publishes an event's notifications to the first `audience` of the subscriptions that this node has made.
+    fn publish_keyspace_event(&self, event: &KeyEvent, audience: u64) {
         let registry = &self.registry;
         if registry.distinct_channel_count(SubscriptionKind::Channel)
             + registry.distinct_channel_count(SubscriptionKind::Pattern)
@@ -271,7 +297,9 @@ impl PubSubBroker {
             map.node_groups().is_none_or(|it| it.of_node(self.ctx.node_id()).is_some_and(|own| own.slots.has_key(key)))
         });
         let deliver = |channel: &[u8], payload: &[u8]| {
-            self.deliver_to_some(SubscriptionKind::Channel, channel, payload, is_in_group)
+            self.deliver_to_some(SubscriptionKind::Channel, channel, payload, |it| {
+                it.number < audience && (is_in_group || !it.backlog.is_of_cluster_client)
+            })
         };
         for (_, name) in names::notifications_for(event).filter(|(class, _)| flags.has_flag(*class)) {
             if flags.has_flag(b'K') {
