@@ -82,6 +82,42 @@ fn idle_time_grows_until_a_key_is_used() {
 }
 
 #[test]
+fn reads_across_shards_reset_the_idle_time_at_whichever_node_they_run() {
+    with_nodes(3, 4, async |nodes| {
+        let idle_times = async || {
+            let mut replies = Vec::new();
+            for key in ["a", "b", "c", "d"] {
+                replies.push(nodes.ask(0, &format!("OBJECT IDLETIME {key}")).await);
+            }
+            replies
+        };
+        assert_eq!(nodes.ask(0, "MSET a 1 b 1 c 1 d 1").await, "+OK");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(idle_times().await, [":0"; 4]);
+        for read in ["MGET a b c d", "EVAL \"return redis.call('MGET', unpack(KEYS))\" 4 a b c d"] {
+            for at in 0..3 {
+                tokio::time::sleep(Duration::from_millis(3_300)).await;
+                assert_eq!(idle_times().await, [":3"; 4]);
+                assert!(nodes.ask(at, read).await.starts_with("*4"));
+                assert_eq!(idle_times().await, [":0"; 4], "after {read} at node {at}");
+            }
+        }
+    });
+}
+
+#[test]
+fn no_key_is_idle_while_a_node_cannot_tell_what_it_has_read() {
+    with_nodes(3, 1, async |nodes| {
+        let leader = nodes.leader(0);
+        assert_eq!(nodes.ask(leader, "SET k 1\r\nOBJECT IDLETIME k").await, "+OK :0");
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert_ne!(nodes.ask(leader, "OBJECT IDLETIME k").await, ":0");
+        nodes.cut_off((leader + 1) % 3);
+        assert_eq!(nodes.ask(leader, "OBJECT IDLETIME k").await, ":0");
+    });
+}
+
+#[test]
 fn no_touch_holds_in_transactions() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
