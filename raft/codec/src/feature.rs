@@ -195,6 +195,8 @@ features! {
         LastingKills,
         /// Nodes tell each other which keys their blocked clients wait for.
         WaiterCensus,
+        /// A node tells for how long it has seen no use of some keys.
+        IdleTimesOfNodes,
         /// An idempotency record keeps a reply of any size.
         WholeRecords,
         /// A fenced write also depends on the locks around that of its fence.

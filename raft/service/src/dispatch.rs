@@ -43,6 +43,7 @@ use super::events::watch::remote::SHARD_EVENTS;
 use super::keys::blocking::waiters::WAITERS;
 use super::keys::consumer_polls::CONSUMER_POLLS;
 use super::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
+use super::keys::idle_times::IDLE_TIMES;
 use super::keys::views::VIEW;
 use super::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS, InspectionTopic};
 use super::status::key_counts::{KEY_AND_HASH_COUNTS, KEY_COUNTS, KeyCounts, count_keys};
@@ -178,6 +179,7 @@ impl NodeInner {
             Kind::MemoryLimit => MEMORY_LIMIT.serve(body, move |()| ready(Ok(self.memory_bytes_max()))),
             Kind::FreeDiskSpace => FREE_DISK_SPACE.serve(body, move |()| ready(Ok(self.free_disk_bytes()))),
             Kind::ConsumerPolls => CONSUMER_POLLS.serve(body, move |group| ready(Ok(self.consumer_polls.ages(group)))),
+            Kind::IdleTimes => IDLE_TIMES.serve(body, move |it| ready(Ok(Repeated(self.replicas.idle_ms(&it.0))))),
             Kind::CursorLookup => {
                 CURSOR_LOOKUP.serve(body, move |cursor| ready(Ok(ResumeKey(self.replicas.cursors.redeem(cursor)))))
             }

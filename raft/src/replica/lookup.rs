@@ -104,9 +104,6 @@ pub trait ReadQuery: Send + Sync {
         deadline: Instant,
     ) -> impl Future<Output = UnconfirmedReadResult<Self::Body>> + Send;
 
-    /// Adds to an answer what only the leader knows.
-    fn complete_as_leader(&self, _shard: &Shard, _body: &mut Self::Body) {}
-
     /// Shortens the TTL that an answer reports by the time elapsed, if the answer is known to be a TTL.
     fn reduce_ttl(_body: &mut Self::Body, _elapsed: Duration) {}
 }
@@ -130,8 +127,7 @@ impl ReadQuery for Key {
         if let Ok(Ok((header, found))) = &mut found {
             let (lookups, replica) = (KeyLookups::default(), &shard.inner.replica);
             content.state.note_read(&lookups, self, found.is_some());
-            let now = replica.idle_times.is_asked().then(|| shard.time().estimate()).flatten();
-            header.hits = replica.count_read(lookups, &content.state, now.unwrap_or_default());
+            header.hits = replica.count_read(lookups, &content.state);
         }
         std::future::ready(found)
     }
@@ -174,16 +170,6 @@ impl ReadQuery for Vec<RedisCall> {
             return Box::pin(slow).await;
         }
         quick
-    }
-
-    fn complete_as_leader(&self, shard: &Shard, outputs: &mut Self::Body) {
-        for (call, output) in self.iter().zip(outputs) {
-            if let (Some(key), RedisReply::Integer(seconds)) = (call.idle_time_key(), output) {
-                let now = shard.time().estimate().unwrap_or_default();
-                *seconds =
-                    (shard.inner.replica.idle_times.idle_ms(key, now, shard.leadership().term) / 1_000).cast_signed();
-            }
-        }
     }
 }
 
@@ -238,10 +224,7 @@ impl Shard {
         loop {
             let stamp = stamp.take();
             match self.look_up_unlocked(query, move |_| stamp.or_else(|| self.next_stamp()), deadline).await? {
-                Ok((header, mut body)) => {
-                    query.complete_as_leader(self, &mut body);
-                    return Ok((header, body));
-                }
+                Ok(found) => return Ok(found),
                 Err(due) => self.propose_tick_and_wait_until(due, deadline).await?,
             }
         }
@@ -375,7 +358,7 @@ impl SharedReplicaState {
     ) -> UnconfirmedReadResult<Vec<RedisReply>> {
         let (now, lookups) = (stamp.ok_or(ShardReadError::NotLeader)?.max(state.now()), KeyLookups::default());
         Ok(state.run_reads(calls, now, context, &lookups)?.map(|outputs| {
-            (header.applied, header.hits) = (state.revision(), self.count_read(lookups, state, now));
+            (header.applied, header.hits) = (state.revision(), self.count_read(lookups, state));
             (header, outputs)
         }))
     }

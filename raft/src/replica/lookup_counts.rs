@@ -3,7 +3,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use steadfast_codec::types::LogTime;
 use steadfast_state::keyspace::lookups::{HitCounts, KeyLookups};
 use steadfast_state::machine::ShardStateMachine;
 
@@ -11,9 +10,9 @@ use super::Shard;
 use super::machine::SharedReplicaState;
 
 impl SharedReplicaState {
-    /// Counts what a read has looked up in `state` at `now`. The node that the client has reached adds the result to its
-    /// own count.
-    pub(super) fn count_read(&self, mut lookups: KeyLookups, state: &ShardStateMachine, now: LogTime) -> HitCounts {
+    /// Counts what a read has looked up in `state`. The node that the client has reached adds the result to its own
+    /// count.
+    pub(super) fn count_read(&self, mut lookups: KeyLookups, state: &ShardStateMachine) -> HitCounts {
         let lookups = lookups.as_slice();
         if lookups.is_empty() {
             return HitCounts::default();
@@ -23,7 +22,7 @@ impl SharedReplicaState {
         self.hot_keys.record(lookups.len(), |index| lookups[index].hash);
         let uses = || lookups.iter().filter(|it| it.is_use());
         if self.idle_times.is_asked() {
-            self.idle_times.record(uses().map(|it| it.hash), now, state.key_count());
+            self.idle_times.record(uses().map(|it| it.hash), state.key_count());
         }
         let namespaces = state.namespaces();
         if !namespaces.is_empty() {
@@ -52,7 +51,7 @@ impl SharedReplicaState {
 
     /// Counts what a script, a transaction or a write has looked up, also for this node.
     pub(super) fn count_lookups(&self, lookups: KeyLookups, state: &ShardStateMachine) {
-        self.node_hits.add(self.count_read(lookups, state, state.now()));
+        self.node_hits.add(self.count_read(lookups, state));
     }
 
     /// Whether eviction needs to know which keys are read.

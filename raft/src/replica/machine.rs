@@ -75,7 +75,8 @@ pub struct SharedReplicaState {
     /// For `SCAN` in scripts.
     pub(super) cursors: Arc<ShardScanCursors>,
     recency: Mutex<KeyRecencyTable>,
-    pub(super) idle_times: IdleTimes,
+    /// The node's notes of when keys were used.
+    pub(super) idle_times: Arc<IdleTimes>,
     pub(super) hot_keys: HotKeys,
     pub(super) hits: HitCounters,
     pub(super) namespace_hits: NamespaceHits,
@@ -154,7 +155,7 @@ impl SharedReplicaState {
             script_time: Mutex::default(),
             cursors: Arc::default(),
             recency: Mutex::default(),
-            idle_times: IdleTimes::default(),
+            idle_times: Arc::default(),
             marks: KeptMarks::default(),
             journal: Mutex::default(),
             hot_keys: HotKeys::default(),
@@ -189,8 +190,8 @@ impl SharedReplicaState {
         self
     }
 
-    pub(super) fn with_node_hits(mut self, hits: Arc<HitCounters>) -> Self {
-        self.node_hits = hits;
+    pub(super) fn with_node_counts(mut self, hits: Arc<HitCounters>, idle_times: Arc<IdleTimes>) -> Self {
+        (self.node_hits, self.idle_times) = (hits, idle_times);
         self
     }
 
@@ -367,8 +368,8 @@ impl SharedReplicaState {
         }
         let state = &content.state;
         if self.idle_times.is_asked() {
-            self.idle_times.record(written.iter().map(hash_of), state.now(), state.key_count());
-            changes.is_incomplete.then(|| self.idle_times.record_all(state.now()));
+            self.idle_times.record(written.iter().map(hash_of), state.key_count());
+            changes.is_incomplete.then(|| self.idle_times.record_all());
         }
         if state.seal().is_some() {
             self.history.seal();

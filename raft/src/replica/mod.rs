@@ -44,7 +44,7 @@ mod hashes;
 pub mod history;
 pub mod hits;
 mod hot_keys;
-mod idle_times;
+pub mod idle_times;
 pub(crate) mod load;
 pub mod log;
 pub mod log_time;
@@ -160,6 +160,7 @@ pub(crate) struct ShardOpenParams {
     pub waits: KeyWaitQueues,
     pub marks: marks::KeptMarks,
     pub node_hits: Arc<hits::HitCounters>,
+    pub idle_times: Arc<idle_times::IdleTimes>,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
     pub load: Arc<load::ReplicaLoad>,
@@ -241,7 +242,7 @@ impl Shard {
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
         let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history).with_waits(parts.waits);
-        let replica = replica.with_marks(parts.marks).with_node_hits(parts.node_hits);
+        let replica = replica.with_marks(parts.marks).with_node_counts(parts.node_hits, parts.idle_times);
         let replica = Arc::new(replica.with_scripts(parts.script_runner, parts.cursors).with_headroom(parts.headroom));
         let store = RaftLogStore { log: log.clone(), gate: network.gate.clone() };
         let machine = StateMachineAdapter {

@@ -156,10 +156,12 @@ pub enum PeerRequestKind {
     LastingKill = 69,
     /// A [`Self::KeyCounts`] that also counts the hashes with expiring fields.
     KeyAndHashCounts = 70,
+    /// Asks for how long a node has seen no use of some keys.
+    IdleTimes = 71,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 53] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -212,6 +214,7 @@ impl PeerRequestKind {
         Self::FetchMap,
         Self::AwaitApplied,
         Self::LastingKill,
+        Self::IdleTimes,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

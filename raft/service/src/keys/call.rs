@@ -42,6 +42,9 @@ impl<'a> KeysHandle<'a> {
                 let answered: Vec<_> = calls.iter().zip(&mut response.body).collect();
                 Box::pin(self.account_for_polls(answered)).await;
             }
+            if calls.iter().any(|call| call.idle_time_key().is_some()) {
+                Box::pin(self.fill_in_idle_times(calls, &mut response.body)).await;
+            }
             Ok(response)
         })
     }

@@ -22,7 +22,6 @@ use steadfast_codec::{Encode, Feature, limits};
 use steadfast_raft::node::api::{
     ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
-use steadfast_raft::replica::lookup::ReadQuery;
 use steadfast_raft::replica::read::together;
 use steadfast_raft::routing::read::ReadRequest;
 use steadfast_state::commands::KeySplit;
@@ -178,7 +177,6 @@ impl<'a> KeysHandle<'a> {
         found.truncate(split.shards.len());
         for ((replica, (_, calls)), response) in replicas.iter().zip(&split.shards).zip(&mut found) {
             response.body.truncate(calls.len());
-            calls.complete_as_leader(replica, &mut response.body);
             replica.count_read_together();
         }
         Some(found)

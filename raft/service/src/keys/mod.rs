@@ -42,6 +42,7 @@ pub(crate) mod consumer_polls;
 mod cross_shard;
 pub mod cursors;
 pub(super) mod flush;
+pub(crate) mod idle_times;
 pub mod large_replies;
 mod marks;
 mod quota_loans;

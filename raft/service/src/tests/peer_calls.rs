@@ -28,6 +28,7 @@ use crate::events::pubsub::query::{PUBSUB_QUERY, PubSubQuery};
 use crate::events::watch::remote::{HistoryRequest, SHARD_EVENTS};
 use crate::keys::blocking::waiters::{AgedWaiter, WAITERS, WaiterRow};
 use crate::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
+use crate::keys::idle_times::IDLE_TIMES;
 use crate::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS};
 use crate::status::key_counts::{KEY_AND_HASH_COUNTS, KEY_COUNTS, KeyCounts};
 use crate::status::probe::PROBE_HISTORY;
@@ -87,6 +88,7 @@ fn calls_for_clients_have_stable_bytes() {
     let raw = |text: &'static str| RawBody(text.into());
     assert_bytes(CURSOR_LOOKUP, &7, &ResumeKey(Some("k".into())), "2b | 01 0000000000000007 | 01 0001 6b");
     assert_bytes(LASTING_KILL, &Repeated(vec![1]), &Repeated(vec![2]), "45 | 0000000000000001 | 0000000000000002");
+    assert_bytes(IDLE_TIMES, &Repeated(vec![1]), &Repeated(vec![2]), "47 | 00000001 | 0000000000000002");
     assert_bytes(INSPECT_HTTP, &raw("a"), &raw("b"), "2f | 61 | 62");
     assert_bytes(INSPECT_REDIS_CLIENTS, &raw("a"), &raw("b"), "30 | 61 | 62");
     assert_bytes(PUBLISH, &raw("a"), &Repeated(vec![1, 2]), "26 | 61 | 00000001 00000002");

@@ -51,10 +51,23 @@ impl LocalReplicas {
 
     /// Counts what a request across shards has looked up in copies of a shard's keys.
     pub(crate) fn count_lookups(&self, shard: ShardId, mut lookups: KeyLookups) {
-        match self.get(shard) {
-            Some(replica) => replica.count_lookups(lookups),
-            None => self.hits.add(HitCounts::of(lookups.as_slice())),
+        if let Some(replica) = self.get(shard) {
+            return replica.count_lookups(lookups);
         }
+        let lookups = lookups.as_slice();
+        self.hits.add(HitCounts::of(lookups));
+        if self.idle_times.is_asked() {
+            self.idle_times.record(lookups.iter().filter(|it| it.is_use()).map(|it| it.hash), 0);
+        }
+    }
+
+    /// Returns for how long at least this node has seen no use of the key with each hash.
+    pub fn idle_ms(&self, hashes: &[u32]) -> Vec<u64> {
+        let key_count: u64 =
+            self.serving_data_shards().iter().map(|it| it.read_applied_state().state.key_count()).sum();
+        let departures =
+            self.ctx.with_cluster_map(|map| u64::from(map.last_node_id().0).saturating_sub(map.nodes().len() as u64));
+        self.idle_times.idle_ms(hashes, key_count, departures)
     }
 
     /// Has the leaders of the data shards evict keys if this node is nearly full.

@@ -34,6 +34,7 @@ use super::context::NodeContext;
 use super::is_age_within;
 use crate::replica::election::gate::ElectionGate;
 use crate::replica::hits::HitCounters;
+use crate::replica::idle_times::IdleTimes;
 use crate::replica::load::ReplicaLoad;
 use crate::replica::marks::KeptMarks;
 use crate::replica::network::ReplicaNetwork;
@@ -126,6 +127,7 @@ pub struct LocalReplicas {
     pub capacity: NodeMemoryCapacity,
     /// The hits and misses of the reads that this node has received, and of the scripts and transactions that it has run.
     pub hits: Arc<HitCounters>,
+    idle_times: Arc<IdleTimes>,
     pub cursors: Arc<ScanCursors>,
     pub script_runner: ScriptRunner,
     snapshot_queue: SnapshotQueue,
@@ -154,6 +156,7 @@ impl LocalReplicas {
                 headroom,
             ),
             hits: Arc::default(),
+            idle_times: Arc::default(),
             snapshot_queue: SnapshotQueue::default(),
             waits: KeyWaitQueues::default(),
             marks: KeptMarks::default(),
@@ -512,6 +515,7 @@ impl LocalReplicas {
             waits: self.waits.clone(),
             marks: self.marks.clone(),
             node_hits: Arc::clone(&self.hits),
+            idle_times: Arc::clone(&self.idle_times),
             history_bytes_max: self.watch_history_bytes_max(),
             load,
         };

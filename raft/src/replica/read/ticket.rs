@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::coalesce::CoalescedRequest;
 use super::linearizable::ReadConfirmResult;
 use crate::replica::Shard;
-use crate::replica::lookup::{ReadQuery as _, ShardReadError};
+use crate::replica::lookup::ShardReadError;
 
 /// A read's place in a quorum check that had not begun when the ticket was taken.
 #[derive(Debug)]
@@ -73,7 +73,6 @@ impl Shard {
 
         // A call that needs more than a moment is left to its client, which runs it off this thread.
         replies.pop_if(|last| last.failed_with(FailureKind::TooManyVisits));
-        calls.complete_as_leader(self, &mut replies);
         self.inner.replica.node_hits.add(header.hits);
         replies
     }

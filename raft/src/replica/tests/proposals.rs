@@ -88,6 +88,7 @@ pub(super) async fn open_replica(number: u32, wal: &Wal, pacer: &ProposalPacer, 
     let time = ShardClock::new(ME, Arc::new(SimClock::new(1_000_000)));
     let parts = ShardOpenParams {
         node_hits: Default::default(),
+        idle_times: Default::default(),
         long_reads: Arc::new(tokio::sync::Semaphore::new(1)),
         history_bytes_max: 1 << 20,
         load: Arc::new(crate::replica::load::ReplicaLoad::starting_at(0, runtime::Lane::default())),

@@ -19,7 +19,8 @@ pub struct CallSummary {
     pub encoded_bytes: usize,
     pub is_write: bool,
     /// Whether the call may run in one batch with other clients' calls. It has one key, and uses up no limit of the
-    /// batch: a read does not search long, and a write has a short reply and adds little more than its arguments.
+    /// batch: a read neither searches long nor asks other nodes, and a write has a short reply and adds little more
+    /// than its arguments.
     pub is_ordinary: bool,
 }
 
@@ -32,7 +33,7 @@ impl PreparedCall {
         let slot = only_key.map(Slot::for_key_bytes).or_else(|| call.slot())?;
         let is_ordinary = only_key.is_some()
             && match spec.handler {
-                CommandHandler::Read(_) => !call.may_search_long(),
+                CommandHandler::Read(_) => !call.may_search_long() && call.idle_time_key().is_none(),
                 CommandHandler::Write(_) => call.reply_bytes_max() == 0 && call.padded_bytes_max() == 0,
                 CommandHandler::Copy(_) | CommandHandler::Script(_) | CommandHandler::Nondeterministic(_) => false,
             };

@@ -107,7 +107,7 @@ pub(super) enum ShardBatchOutcome {
 
 /// Whether these reads may go into the log as outer reads.
 pub(super) fn can_be_outer_reads(reads: &[PipelinedCall]) -> bool {
-    reads.len() <= OUTER_READS_MAX && reads.iter().all(|it| it.summary.is_ordinary && it.call.idle_time_key().is_none())
+    reads.len() <= OUTER_READS_MAX && reads.iter().all(|it| it.summary.is_ordinary)
 }
 
 impl PipelinedCall {

@@ -36,7 +36,7 @@ pub(crate) const OBJECT: CommandSpec = CommandSpec {
             }
             "IDLETIME" => {
                 args.raise_required_release(ReleaseVersion::V0_4);
-                // The state knows nothing of reads. A replica that serves the call as a read puts in what it has seen.
+                // The state knows nothing of reads. A node that runs the call as a read puts in what all have seen.
                 return args.read(|view| Ok(view.get(&key).map_or(RedisReply::Nil, |_| RedisReply::Integer(0))));
             }
             _freq => return Err("reads are not kept count of".into()),
@@ -73,6 +73,7 @@ pub(crate) const MEMORY: CommandSpec = CommandSpec {
 
 impl RedisCall {
     /// Returns the key of an `OBJECT IDLETIME`.
+    #[inline]
     pub fn idle_time_key(&self) -> Option<&[u8]> {
         let [what, key] = &self.args[..] else { return None };
         (what.eq_ignore_ascii_case(b"IDLETIME") && self.name() == OBJECT.name).then_some(key)
