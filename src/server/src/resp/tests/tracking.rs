@@ -237,6 +237,22 @@ fn the_invalidation_of_an_own_write_comes_before_a_later_read_of_its_key() {
 }
 
 #[test]
+fn a_ping_that_waits_for_a_lost_majority_holds_back_no_invalidation() {
+    with_nodes(3, 4, async |nodes| {
+        let mut cache = RespTestClient::connect_and_track(&nodes.ports[0], "").await;
+        assert_eq!(cache.run_tracked("GET k").await, "_");
+        // Only a quorum can tell that a write across shards has been reported.
+        assert_eq!(nodes.ask(0, "MSET a 1 b 1 c 1 d 1").await, "+OK");
+        nodes.cut_off(0);
+        sleep(Duration::from_millis(600)).await;
+        cache.send("PING\r\n").await;
+        sleep(Duration::from_millis(500)).await;
+        let pushes = cache.pushes().await;
+        assert!(pushes.contains(FLUSH), "the cache is in use after a second of silence: {pushes}");
+    });
+}
+
+#[test]
 fn an_invalidation_that_overtakes_its_reply_is_repeated() {
     with_port(1, async |port| {
         let mut other = RespTestClient::connect(&port);
