@@ -123,6 +123,7 @@ impl RedisSession {
             if self.tracking.on.is_some() && 0 < waits_left && self.expect_invalidations(&dispatch) {
                 waits_left -= 1;
                 self.execute_queued_calls(pipeline, wire).await?;
+                Box::pin(self.wait_for_invalidations(wire)).await;
                 Box::pin(self.finish_tracking(wire)).await;
             }
 
