@@ -290,3 +290,19 @@ fn a_client_of_a_frozen_node_is_waited_for_once_and_then_when_that_is_back() {
         });
     }
 }
+
+#[test]
+fn a_script_that_gives_up_on_a_frozen_node_leaves_other_keys_to_their_clients() {
+    with_nodes(3, 1, async |nodes| {
+        let leader = nodes.leader(0);
+        let (frozen, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
+        let _frozen_client = nodes.block(frozen, "BLPOP q 0").await;
+        let mut waiting = nodes.block(healthy, "BLPOP other 0").await;
+        nodes.cut_off(frozen);
+        assert_eq!(nodes.ask(leader, "RPUSH q job").await, ":1");
+        let pop_both = "EVAL \"return {redis.call('LPOP', KEYS[1]), redis.call('LPOP', KEYS[2])}\" 2 q other";
+        assert_eq!(nodes.ask(leader, pop_both).await, "*2 $3 job $-1");
+        assert_eq!(nodes.ask(leader, "RPUSH other item1\r\nLPOP other").await, ":1 $-1");
+        expect_item(&mut waiting, 1).await;
+    });
+}
