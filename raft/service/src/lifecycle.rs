@@ -25,7 +25,7 @@ use steadfast_raft::node::replicas::{LocalReplicas, LogOwnerReplicaByGroup};
 use steadfast_raft::node::{NodeConfig, NodeIo, NodeStartError};
 use steadfast_raft::routing::cross_shard::{commit, recovery};
 use steadfast_raft::routing::{RequestRouter, confirm};
-use steadfast_state::commands::script_host::FindWaitersFn;
+use steadfast_state::commands::script_host::{FindWaitersFn, GiveUpOnWaitersFn};
 use steadfast_sys::disk::is_disk_full_or_out_of_fds;
 use steadfast_sys::runtime::{self, Task};
 use tokio::sync::Semaphore;
@@ -219,6 +219,9 @@ impl NodeInner {
         let census = Arc::clone(&waiters);
         let find_waiters: FindWaitersFn = Box::new(move |call, yielded_ms| census.probes_before(call, yielded_ms));
         replicas().script_runner.host().find_waiters.get_or_init(|| find_waiters);
+        let census = Arc::clone(&waiters);
+        let give_up: GiveUpOnWaitersFn = Box::new(move |probe, yielded_ms| census.give_up_if_due(probe, yielded_ms));
+        replicas().script_runner.host().give_up_on_waiters.get_or_init(|| give_up);
         let bootstrap = ClusterBootstrapper::new(ctx(), replicas(), Arc::clone(&router), Arc::clone(&membership));
         Self {
             bootstrap,

@@ -54,6 +54,10 @@ pub type DescribeNodeFn = Box<dyn Fn(&[Bytes]) -> String + Send + Sync>;
 /// the call could take, and for which blocked clients have waited longer.
 pub type FindWaitersFn = Box<dyn Fn(&RedisCall, u16) -> Vec<RedisCall> + Send + Sync>;
 
+/// Takes one of those reads, which has found items, and the same milliseconds. Returns whether the script has yielded for
+/// long enough. If so, the nodes that have left the items lying are no longer waited for.
+pub type GiveUpOnWaitersFn = Box<dyn Fn(&RedisCall, u16) -> bool + Send + Sync>;
+
 pub struct ScriptHost {
     pub subscribers: SubscriberCensus,
     /// Set by the Redis port, which has the table of commands.
@@ -61,6 +65,7 @@ pub struct ScriptHost {
     /// Set by the Redis port, if the node has one.
     pub describe_node: OnceLock<DescribeNodeFn>,
     pub find_waiters: OnceLock<FindWaitersFn>,
+    pub give_up_on_waiters: OnceLock<GiveUpOnWaitersFn>,
     acknowledging_replicas: Box<dyn Fn() -> usize + Send + Sync>,
     /// Says whether so many bytes more fit within the process's memory limit.
     pub has_room_for: Box<dyn Fn(u64) -> bool + Send + Sync>,
@@ -75,6 +80,7 @@ impl ScriptHost {
             describe_commands,
             describe_node,
             find_waiters: OnceLock::new(),
+            give_up_on_waiters: OnceLock::new(),
             acknowledging_replicas: Box::new(acknowledging_replicas),
             has_room_for: Box::new(|_| true),
         }

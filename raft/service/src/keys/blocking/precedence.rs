@@ -57,27 +57,35 @@ fn competes_with_waiters(call: &RedisCall) -> bool {
     is_about_items && (!operation.is_write() || takes())
 }
 
+fn arrival_of_script(yielded_ms: u16) -> Instant {
+    let now = Instant::now();
+    now.checked_sub(Duration::from_millis(yielded_ms.into())).unwrap_or(now)
+}
+
 impl WaiterCensus {
     /// Returns the probes of the clients that go before a script's call, if the script has yielded for so long already.
     pub(crate) fn probes_before(&self, call: &RedisCall, yielded_ms: u16) -> Vec<RedisCall> {
-        let yielded = Duration::from_millis(yielded_ms.into());
         if self.is_empty() || !call.is_write() || !competes_with_waiters(call) {
             return Vec::new();
         }
-        let now = Instant::now();
-        let arrived = now.checked_sub(yielded).unwrap_or(now);
         let keys = call.keys().map(|key| hash_key(call.db, key)).filter(|key| self.concerns(*key, false));
-        let mut probes = self.probes_awaited_at(keys.collect(), arrived);
+        let mut probes = self.probes_awaited_at(keys.collect(), arrival_of_script(yielded_ms));
         // Other keys may be in other shards.
         probes.retain(|probe| probe.db == call.db && call.keys().any(|key| probe.keys().next() == Some(key)));
-        if PATIENCE <= yielded {
-            probes.iter().for_each(|probe| self.give_up_on_peers(probe, arrived));
-            return Vec::new();
-        }
         for probe in &mut probes {
             probe.lookup_mode = LookupMode::Probe;
         }
         probes
+    }
+
+    /// Whether a script has left the items of one of those probes to others for long enough. If so, it gives up on them.
+    pub(crate) fn give_up_if_due(&self, probe: &RedisCall, yielded_ms: u16) -> bool {
+        let is_due = PATIENCE <= Duration::from_millis(yielded_ms.into());
+        if is_due {
+            let listed = RedisCall { lookup_mode: LookupMode::Normal, ..probe.clone() };
+            self.give_up_on_peers(&listed, arrival_of_script(yielded_ms));
+        }
+        is_due
     }
 }
 

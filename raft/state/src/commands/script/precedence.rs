@@ -42,12 +42,17 @@ impl ScriptScratchKeyspace {
             }
             let key = probe.keys().next();
             let names_key = |write: &RedisCall| write.db == probe.db && write.keys().any(|it| Some(it) == key);
-            self.unmet_need = Some(match self.written.iter().position(names_key) {
+            let need = match self.written.iter().position(names_key) {
                 None => NEEDS_WAITERS_SERVED,
                 Some(first) if first < self.turn.separable_writes => NEEDS_OWN_BATCH,
                 // As in Redis, nobody comes between the writes of a script or a transaction.
                 Some(_) => continue,
-            });
+            };
+            let give_up = self.host.as_ref().and_then(|host| host.give_up_on_waiters.get());
+            if give_up.is_some_and(|give_up| give_up(&probe, self.turn.yielded_ms)) {
+                continue;
+            }
+            self.unmet_need = Some(need);
             return Err(Failure::limit_exceeded("blocked clients go first"));
         }
         Ok(())
