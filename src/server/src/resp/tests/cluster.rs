@@ -314,3 +314,21 @@ fn until_groups_are_recorded_leaders_are_masters_and_a_flush_misses_nothing() {
         assert_eq!(ask(0, "FLUSHALL\r\nSCAN 0").await, "+OK *2 $1 0 *0");
     });
 }
+
+#[test]
+fn the_count_of_expired_keys_outlasts_a_split() {
+    with_nodes(3, 1, async |nodes| {
+        nodes.ask(0, "SET a 1 PX 50\r\nSET b 1 PX 50").await;
+        sleep(Duration::from_secs(2)).await;
+        nodes.ask(0, "CONFIG RESETSTAT").await;
+        nodes.change(MembershipChangeRequest::Split { shard: ShardId(1) }).await;
+        // Simulated time, in which the parent's replicas close.
+        sleep(PATIENCE).await;
+        nodes.ask(0, "SET c 1 PX 50").await;
+        sleep(Duration::from_secs(2)).await;
+        for (at, line) in [(0, " expired_keys:1 "), (1, " expired_keys:3 ")] {
+            let info = nodes.ask(at, "INFO stats").await;
+            assert!(info.contains(line), "{line} in {info}");
+        }
+    });
+}
