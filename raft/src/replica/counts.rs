@@ -37,6 +37,23 @@ pub struct ShardStats {
     pub expired_fields: u64,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EvictedExpiredCounts {
+    pub evicted: u64,
+    pub expired: u64,
+    /// The fields of hashes that have expired.
+    pub expired_fields: u64,
+}
+
+impl EvictedExpiredCounts {
+    pub(crate) fn add_replica(&mut self, replica: &Shard) {
+        let stats = replica.stats();
+        self.evicted += stats.evicted;
+        self.expired += stats.expired;
+        self.expired_fields += stats.expired_fields;
+    }
+}
+
 /// Histograms of a shard's entries and quorum checks for reads since the node started.
 #[derive(Clone, Debug)]
 pub struct ShardHistograms {

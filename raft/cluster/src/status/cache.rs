@@ -45,11 +45,3 @@ pub struct RankedKey {
     /// The estimated reads and writes of the last one to two minutes.
     pub recent_uses: u64,
 }
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EvictedExpiredCounts {
-    pub evicted: u64,
-    pub expired: u64,
-    /// The fields of hashes that have expired.
-    pub expired_fields: u64,
-}

@@ -8,9 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
-use steadfast_cluster::status::cache::{
-    EvictedExpiredCounts, KEYS_PER_STEP, NodeCacheStats, RankedKey, SCAN_PAUSE, TopKeysMetric,
-};
+use steadfast_cluster::status::cache::{KEYS_PER_STEP, NodeCacheStats, RankedKey, SCAN_PAUSE, TopKeysMetric};
 use steadfast_cluster::status::health::{ClusterConditions, RunningImportGuard};
 use steadfast_cluster::status::metrics::TwoMetricLabels;
 use steadfast_codec::CollectMap;
@@ -21,6 +19,7 @@ use steadfast_raft::node::api::{
 };
 use steadfast_raft::node::fitness::Fitness;
 use steadfast_raft::replica::Shard;
+use steadfast_raft::replica::counts::EvictedExpiredCounts;
 use steadfast_raft::replica::namespaces::NamespaceCacheStats;
 use steadfast_state::keyspace::access_stats::key_hash;
 use steadfast_state::keyspace::usage::KeyTotals;
@@ -220,13 +219,7 @@ impl<'a> StatusHandle<'a> {
 
     /// Returns how many keys the local replicas have evicted or expired since the node started.
     pub fn removed_key_counts(self) -> EvictedExpiredCounts {
-        let mut sum = EvictedExpiredCounts::default();
-        for counts in self.inner.replicas.all().iter().map(Shard::stats) {
-            sum.evicted += counts.evicted;
-            sum.expired += counts.expired;
-            sum.expired_fields += counts.expired_fields;
-        }
-        sum
+        self.inner.replicas.removed_key_counts()
     }
 
     /// Returns for each local replica whether it leads, and how many keys it has evicted since the node started.

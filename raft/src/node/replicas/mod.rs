@@ -32,6 +32,7 @@ use self::threads::ReplicaThreads;
 use super::api::RequestRefusal;
 use super::context::NodeContext;
 use super::is_age_within;
+use crate::replica::counts::EvictedExpiredCounts;
 use crate::replica::election::gate::ElectionGate;
 use crate::replica::hits::HitCounters;
 use crate::replica::idle_times::IdleTimes;
@@ -116,6 +117,8 @@ pub struct LocalReplicas {
     ctx: Arc<NodeContext>,
     /// The open replicas. Every request reads them, so they have no lock.
     shards: ArcSwap<BTreeMap<ShardId, Shard>>,
+    /// What the closed replicas have removed. Locked while `shards` changes, so that each replica counts once.
+    removed_by_closed: Mutex<EvictedExpiredCounts>,
     /// Why replicas that should be on this node are not open.
     absent: Mutex<BTreeMap<ShardId, String>>,
     /// Locked while any log is erased.
@@ -143,6 +146,7 @@ impl LocalReplicas {
         let headroom = MemoryHeadroom(ctx.io.memory).unless_overcommitted(ctx.config.settings.memory_bytes_max);
         Self {
             shards: ArcSwap::default(),
+            removed_by_closed: Mutex::default(),
             absent: Mutex::default(),
             log_owners: tokio::sync::Mutex::new(log_owners),
             reads_wait: Arc::default(),
@@ -182,6 +186,14 @@ impl LocalReplicas {
     /// Returns the open replicas but those of shards that have been split or merged, whose keys count in their children.
     pub fn serving(&self) -> Vec<Shard> {
         self.shards.load().values().filter(|shard| !shard.is_sealed()).cloned().collect()
+    }
+
+    /// Returns how many keys the replicas have evicted or expired since the node started, closed ones included.
+    pub fn removed_key_counts(&self) -> EvictedExpiredCounts {
+        let of_closed = self.removed_by_closed.lock();
+        let mut sum = *of_closed;
+        self.shards.load().values().for_each(|shard| sum.add_replica(shard));
+        sum
     }
 
     pub fn wait_until_open(&self, shard: ShardId) -> BoxFuture<'_, Shard> {
@@ -373,6 +385,10 @@ impl LocalReplicas {
     }
 
     fn set_replica(&self, id: ShardId, replica: Option<&Shard>) {
+        let mut of_closed = self.removed_by_closed.lock();
+        if let Some(closed) = self.get(id) {
+            of_closed.add_replica(&closed);
+        }
         self.shards.rcu(|shards| {
             let mut shards = BTreeMap::clone(shards);
             shards.remove(&id);

@@ -236,7 +236,6 @@ pub(super) fn shared_counts(port: &RedisPortState) -> [(&'static str, u64); 7] {
 fn write_stats_section(Asker { port, .. }: &Asker<'_>, lines: &mut InfoSectionText) {
     let at_reset = *port.counts_at_reset.lock();
     for ((name, count), earlier) in shared_counts(port).into_iter().zip(at_reset) {
-        // A replica that leaves the node takes its counts along.
         lines.add(name, count.saturating_sub(earlier));
     }
     let [commands, input_bytes, output_bytes] = port.rates.lock().per_second;
