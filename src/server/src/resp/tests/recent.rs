@@ -215,3 +215,12 @@ fn unsorted_places_come_in_the_order_of_redis() {
         ("GEORADIUSBYMEMBER poles near 5009431 m", "*2 $4 near $6 beyond"),
     ]);
 }
+
+#[test]
+fn members_at_one_place_ascend_by_name_in_either_direction() {
+    check_replies(&[
+        ("GEOADD g 13 38 a 13 38 b 14 38 c 14 38 d", ":4"),
+        ("GEORADIUS g 13 38 500 km ASC", "*4 $1 a $1 b $1 c $1 d"),
+        ("GEORADIUS g 13 38 500 km DESC", "*4 $1 c $1 d $1 a $1 b"),
+    ]);
+}
