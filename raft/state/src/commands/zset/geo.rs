@@ -606,13 +606,18 @@ impl GeoSearchArgs {
         let mut found = self.matches_in_shape(set, centre, view)?;
         // With a count, the nearest places are meant.
         let descending = self.descending.or(self.count.filter(|_| !self.any).map(|_| false));
-        if let Some(descending) = descending {
-            found.sort_by(|(one, _), (other, _)| one.total_cmp(other));
-            if descending {
-                found.reverse();
+        let is_as_redis = ReleaseVersion::V0_6 <= view.release();
+        match descending {
+            // Members at one place keep their order.
+            Some(true) if is_as_redis => found.sort_by(|(one, _), (other, _)| other.total_cmp(one)),
+            Some(descending) => {
+                found.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+                if descending {
+                    found.reverse();
+                }
             }
-        } else if ReleaseVersion::V0_6 <= view.release() {
-            self.area.order_as_redis(centre, &mut found);
+            None if is_as_redis => self.area.order_as_redis(centre, &mut found),
+            None => {}
         }
         found.truncate(self.count.unwrap_or(usize::MAX));
         Ok(found)
