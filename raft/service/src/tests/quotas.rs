@@ -358,6 +358,19 @@ fn room_that_a_write_frees_counts_once_in_its_other_shards() {
 }
 
 #[test]
+fn a_write_that_moves_a_key_of_one_namespace_borrows_in_another() {
+    with_hosts(3, |hosts, _| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        set_namespace(&hosts[0], test_namespace("other", Some((KEYS_MAX * KEY_BYTES) as u64), NoEviction)).await;
+        let [moved, added] = [40, 55].map(|size| "x".repeat(size * KEY_BYTES));
+        assert_eq!(call(&hosts[0], &["SET", "job{a}", &moved]).await, Ok(RedisReply::Done));
+        let script = "redis.call('RENAME', KEYS[1], KEYS[2]) return redis.call('SET', KEYS[3], ARGV[1])";
+        let reply = call(&hosts[0], &["EVAL", script, "3", "job{a}", "job{b}", "other{b}", &added]).await.unwrap();
+        assert!(reply.failure().is_none(), "it fits both quotas: {reply:?}");
+    });
+}
+
+#[test]
 fn a_full_namespace_moves_its_keys_between_shards_and_takes_no_more() {
     // The coordinator lacks replicas of some shards, and small requests try a direct commit first.
     with_hosts(5, |hosts, _| async move {
