@@ -74,9 +74,9 @@ impl CrossShardKeyspace {
                 // Each attempt names the same shard, since its node borrows for all that were named.
                 let slot = request.written_keys().next().map_or(need.slot, |key| Slot::for_key(&key));
                 let at = shards.iter().position(|it| *it == self.owner_of_slot(slot));
-                let Some(share_bytes) = at.and_then(|at| needed_share(&pool, at)) else { return first };
+                let Some(at) = at.filter(|_| has_freed_room(&before, &after)) else { return first };
                 let namespace = before[0].table.namespace_of_share(index).name.clone();
-                return refusal(request, namespace, QuotaNeed { slot, share_bytes });
+                return refusal(request, namespace, QuotaNeed { slot, share_bytes: needed_share(&pool, at) });
             };
             for ((bytes, share), old) in moves.iter_mut().zip(shares).zip(&pool) {
                 bytes[index] = share.wrapping_sub(old.share_bytes).cast_signed() - advance;
@@ -163,13 +163,18 @@ fn settled_shares(pool: &[PooledShare]) -> Option<Vec<u64>> {
     (owed_bytes == 0).then_some(shares)
 }
 
-/// Returns the share with which the shard at `at` has room for all that the request adds in sum. `None`: the request
-/// frees nothing, so the needs that its shards name are right.
-fn needed_share(pool: &[PooledShare], at: usize) -> Option<u64> {
+/// Whether a request has freed room in any namespace that lends. If not, the needs that its shards name are right.
+fn has_freed_room(before: &[ShardShares], after: &[ShardShares]) -> bool {
+    before.iter().zip(after).any(|(old, new)| {
+        (0..old.usage.len()).any(|index| old.table.share_lends(index) && new.usage[index] < old.usage[index])
+    })
+}
+
+/// Returns the share with which the shard at `at` has room for all that the request adds in sum.
+fn needed_share(pool: &[PooledShare], at: usize) -> u64 {
     let bytes_before: u64 = pool.iter().map(|it| it.bytes_before).sum();
     let bytes_after: u64 = pool.iter().map(|it| it.bytes_after).sum();
-    let has_freed = pool.iter().any(|it| it.bytes_after < it.bytes_before);
-    has_freed.then_some(pool[at].bytes_before + bytes_after.saturating_sub(bytes_before))
+    pool[at].bytes_before + bytes_after.saturating_sub(bytes_before)
 }
 
 fn refusal(request: &WriteRequest, namespace: String, need: QuotaNeed) -> RequestRun {
@@ -194,8 +199,8 @@ mod tests {
         assert_eq!(settled_shares(&pool([(47, 40, 0), (7, 0, 40)])), Some(vec![14, 40]));
         assert_eq!(settled_shares(&pool([(7, 0, 54), (47, 40, 0)])), Some(vec![54, 0]));
         assert_eq!(settled_shares(&pool([(7, 0, 55), (47, 40, 0)])), None);
-        assert_eq!(needed_share(&pool([(7, 2, 57), (47, 40, 0)]), 0), Some(17));
-        assert_eq!(needed_share(&pool([(7, 0, 55), (47, 40, 40)]), 0), None);
+        assert_eq!(needed_share(&pool([(7, 2, 57), (47, 40, 0)]), 0), 17);
+        assert_eq!(needed_share(&pool([(7, 0, 55), (47, 40, 40)]), 0), 55);
     }
 
     #[test]
