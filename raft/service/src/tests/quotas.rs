@@ -371,6 +371,29 @@ fn a_write_that_moves_a_key_of_one_namespace_borrows_in_another() {
 }
 
 #[test]
+fn a_loan_does_not_wait_for_all_renames_in_a_full_namespace() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_with_quota(&hosts, 3, NoEviction).await;
+        set_namespace(&hosts[0], test_namespace("other", Some((KEYS_MAX * KEY_BYTES) as u64), NoEviction)).await;
+        assert_eq!(fill(&hosts[0], "a", KEYS_MAX).await, KEYS_MAX);
+        // Each takes a commit of its own, so together they outlast their timeout.
+        fabric.set_latency(Duration::from_millis(15), Duration::from_millis(15));
+        let host = &hosts[0];
+        let rename = async |number: usize| {
+            let [(from, _), (to, _)] = ["a", "b"].map(|tag| key_and_value(tag, number));
+            call(host, &["RENAME", &from, &to]).await
+        };
+        let value = "x".repeat(40 * KEY_BYTES);
+        let borrow = async {
+            sleep(Duration::from_secs(1)).await;
+            call(host, &["SET", "other{c}", &value]).await
+        };
+        let (_, reply) = join(join_all((0..KEYS_MAX).map(rename)), borrow).await;
+        assert_eq!(reply, Ok(RedisReply::Done), "an empty namespace has room");
+    });
+}
+
+#[test]
 fn a_full_namespace_moves_its_keys_between_shards_and_takes_no_more() {
     // The coordinator lacks replicas of some shards, and small requests try a direct commit first.
     with_hosts(5, |hosts, _| async move {
