@@ -55,6 +55,8 @@ pub struct RequestRouter {
     pub coordinator: CoordinatorQueue,
     direct: DirectCommitter,
     quota_turn: tokio::sync::Mutex<quotas::QuotaTurn>,
+    /// Locked by the one commit that waits for `quota_turn`, so that no loan or pass has to wait for all of them.
+    next_share_mover: tokio::sync::Mutex<()>,
     large_requests: RequestJoiner,
     /// A permit for each response to a peer that exceeds a frame.
     large_responses: Arc<Semaphore>,
@@ -65,7 +67,7 @@ impl RequestRouter {
         let large_responses = Arc::new(Semaphore::new(limits::LARGE_RESPONSES_MAX));
         let pending_writes = PendingWrites::new(ctx.directory.current_boot());
         let large_requests = RequestJoiner::new(ctx.config.settings.request_limits);
-        let (remote_leaders, coordinator, direct, quota_turn) = Default::default();
+        let (remote_leaders, coordinator, direct, quota_turn, next_share_mover) = Default::default();
         Self {
             ctx,
             replicas,
@@ -75,6 +77,7 @@ impl RequestRouter {
             coordinator,
             direct,
             quota_turn,
+            next_share_mover,
             large_requests,
             large_responses,
         }

@@ -116,6 +116,7 @@ impl RequestRouter {
 
     /// Keeps passes and loans from moving shares while a commit across shards does. `None`: the time is up.
     pub(super) async fn take_quota_turn(&self, deadline: Instant) -> Option<MutexGuard<'_, QuotaTurn>> {
+        let _next = timeout_at(deadline, self.next_share_mover.lock()).await.ok()?;
         let mut turn = timeout_at(deadline, self.quota_turn.lock()).await.ok()?;
         turn.survey = None;
         Some(turn)
