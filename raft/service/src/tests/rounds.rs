@@ -7,9 +7,11 @@ use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cross_shard::{bootstrap, call, count, leader_of, parse, shard_of};
+use super::namespaces::{set_namespace, test_namespace};
 use super::{SimHost, with_seeded_hosts};
 use crate::keys::rounds::ClientCalls;
 
@@ -51,6 +53,29 @@ fn a_locked_slot_fails_only_the_members_that_need_it() {
         };
         let keys = [locked, other];
         assert_eq!(tokio::join!(stall, count(host, &keys)).1, Ok(vec![RedisReply::Integer(1); 2]));
+    });
+}
+
+#[test]
+fn writes_that_may_borrow_count_one_by_one_for_a_split() {
+    with_seeded_hosts(1, 3, |hosts, fabric| async move {
+        bootstrap(&hosts).await;
+        set_namespace(&hosts[0], test_namespace("job", Some(1 << 20), EvictionPolicy::VolatileLru)).await;
+        let keys = ["job{a}", "job{e}"];
+        let shard = shard_of(&hosts, keys[0]);
+        assert_eq!(shard_of(&hosts, keys[1]), shard);
+        let host = &hosts[leader_of(&hosts, shard)];
+        fabric.set_latency(ONE_WAY, ONE_WAY);
+
+        let mut pipeline = Vec::from(keys.map(|key| parse(host, &["INCR", key])));
+        let deadline = Instant::now() + TIMEOUT;
+        host.node.keys().run_calls(&mut pipeline, ReadConsistency::Linearizable, deadline).await.expect("it fits");
+        raise_expected_writes(host, keys[0]).await;
+        let replies = join_all(keys.map(|key| call_in_round(host, ["INCR", key]))).await;
+        assert_eq!(replies, vec![Ok(RedisReply::Integer(2)); 2]);
+
+        let samples = host.node.inner.replicas.get(shard).expect("it leads").written_slots().samples();
+        assert!(samples.iter().all(|slots| slots.start() == slots.end()), "no write has several slots: {samples:?}");
     });
 }
 
