@@ -217,7 +217,7 @@ features! {
         PrepaidPieces,
         /// A scheduled flush runs shard by shard if one is unavailable.
         PartialFlushes,
-        /// A batch with scripts says whether it is a pipeline, which its sender can divide.
+        /// A batch with scripts, or one that may borrow, says whether it is a pipeline, which its sender can divide.
         MarkedPipelines,
     ],
 }

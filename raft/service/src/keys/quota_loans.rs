@@ -75,9 +75,9 @@ impl<'a> KeysHandle<'a> {
         large_reply: LargeReply,
         deadline: Instant,
     ) -> Sent {
-        if let Some(round) = request.batch_options_mut().filter(|options| 0 < options.other_clients) {
+        if request.batch_options().is_some_and(|options| 0 < options.other_clients) {
             // If it is undone, each client borrows alone, so that none waits for another's loan.
-            round.is_transaction = true;
+            make_undoable(request);
             return Box::pin(self.send_until_final(request, large_reply, deadline)).await;
         }
         let is_pipeline = request.batch_options().is_some_and(|options| !options.is_transaction);
@@ -86,7 +86,7 @@ impl<'a> KeysHandle<'a> {
         }
         let split_until = Instant::now() + deadline.duration_since(Instant::now()) / SPLIT_TIMEOUT_DIVISOR;
         let mut transaction = request.clone();
-        transaction.batch_options_mut().expect("it is a batch").is_transaction = true;
+        make_undoable(&mut transaction);
         let (mut response, spans_shards) = self.send_atomically(&mut transaction, large_reply, deadline).await?;
         match &response.body {
             // The calls that exceed no limit must run: in the caller's smaller batches, or else with the room at hand.
@@ -159,6 +159,14 @@ impl<'a> KeysHandle<'a> {
             useful_bytes_min: bytes / keys / LOAN_GROWTH_FACTOR,
         })
     }
+}
+
+/// Has a refusal undo all calls of a round or a pipeline. The mark says that a split may still come between them.
+fn make_undoable(batch: &mut WriteRequest) {
+    let has_scripts = batch.has_scripts();
+    let options = batch.batch_options_mut().expect("it is a batch");
+    options.is_transaction = true;
+    options.is_pipeline |= !has_scripts && options.release.has(Feature::MarkedPipelines);
 }
 
 /// Returns the keys that a command may add to, each with its part of the command's bytes.

@@ -38,7 +38,8 @@ impl WriteRequest {
     pub fn slots_of_one_write(&self, pick: usize) -> Option<RangeInclusive<Slot>> {
         const KEYS_MAX: usize = 16;
         let commands = match self.batch_options() {
-            Some(batch) if !batch.is_transaction => {
+            // A pipeline with scripts may have transactions too.
+            Some(batch) if !batch.is_transaction || batch.is_pipeline && !self.has_scripts() => {
                 slice::from_ref(&self.commands[pick.checked_rem(self.commands.len())?])
             }
             Some(_) | None => &self.commands,
