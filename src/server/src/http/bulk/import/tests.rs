@@ -392,6 +392,20 @@ fn a_resent_part_leaves_out_and_names_a_key_whose_deletion_the_shard_may_have_fo
     });
 }
 
+#[test]
+fn the_staging_keys_of_an_import_leave_no_key_in_doubt() {
+    crate::resp::tests::with_node(1, async |node| {
+        let revisions = present_revisions(&node).await;
+        let lines_of =
+            |number| [3, 4].map(|index| LINES_OF_EACH_KIND[index].replacen("list", &format!("l{number}"), 1));
+        let lines = Vec::from_iter((0..6_200).flat_map(lines_of));
+        let lines = Vec::from_iter(lines.iter().map(String::as_str));
+        let (arrived, missed) = lines.split_at(12_000);
+        send_import(&node, 2, ("accept", "*/*"), arrived).await;
+        assert_eq!(doubts_of_resent(&node, &revisions, missed).await, json!({ "removed": [], "undecided": [] }));
+    });
+}
+
 fn parse_line(text: &[u8]) -> Result<ImportLine, Box<Problem>> {
     lines::parse_line(text, Database::ZERO)
 }
