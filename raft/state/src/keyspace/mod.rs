@@ -28,7 +28,7 @@ use self::field_deadlines::FieldDeadlineIndex;
 use self::lookups::{KeyLookups, LookupKind};
 use self::order::{DeadlineOrder, KeyOrder, TreeOrder};
 pub use self::read_view::KeyspaceReadView;
-use self::stored::{CollectionDowncast, FromStoredValue, StoredKeyValue, StoredString};
+use self::stored::{CollectionDowncast, FromStoredValue, STAGING_PREFIX, StoredKeyValue, StoredString};
 use self::tree::{KeyTree, KeyTreeIter, KeyTreeNode};
 use self::usage::{KeyTotals, StoredTotals};
 use crate::context::{CommandContext, ItemVisitBudget, ReplyBudget, SeededRng};
@@ -394,7 +394,9 @@ impl Keyspace {
     pub(crate) fn remove(&mut self, sort_key: &[u8]) -> Option<StoredKeyValue> {
         let removed = self.stored.remove(sort_key)?;
         self.drop_accounting_and_deadlines(&removed);
-        if ReleaseVersion::V0_3 <= self.release {
+        // Nobody watches staging keys, and those of an import would push out what its repeat needs to know.
+        let is_staging = ReleaseVersion::V0_6 <= self.release && removed.key().starts_with(STAGING_PREFIX.as_bytes());
+        if ReleaseVersion::V0_3 <= self.release && !is_staging {
             self.removals.record(sort_key, removed.revision());
         }
         Some(removed)

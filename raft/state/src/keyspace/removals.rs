@@ -1,7 +1,7 @@
 //! What is remembered of removed keys, so that `WATCH` notices a key that came and went.
 //!
 //! A table of fixed size keeps, by hash, the revision that each key had when it was removed. A bucket has the few
-//! highest revisions of its keys, and one bound for all others.
+//! highest revisions of its keys, and one bound for all others. Since 0.6, staging keys are left out.
 //!
 //! # Invariant
 //!
