@@ -113,20 +113,6 @@ fn transfer_to_an_ineligible_node_is_refused() {
 }
 
 #[test]
-fn transfer_to_a_replica_that_has_just_started_causes_no_further_election() {
-    with_stable_cluster(|mut hosts, fabric| async move {
-        assert_eq!(transfer_leader(&hosts[0], 1).await, Ok(()));
-        let term = |host: &SimHost| host.node.inner.replicas.get(SHARD).expect("it has one").leadership().term.number;
-        let before = term(&hosts[0]);
-        let _restarted = hosts.remove(2).crash_and_restart(&fabric, 2).await;
-        while transfer_leader(&hosts[0], 3).await.is_err() {
-            sleep(Duration::from_millis(10)).await;
-        }
-        assert_eq!(term(&hosts[0]), before + 1);
-    });
-}
-
-#[test]
 fn draining_node_hands_over_leadership_and_gets_none() {
     with_stable_cluster(|hosts, _fabric| async move {
         let preferred = known_leader(&hosts[0]).expect("somebody leads");

@@ -25,7 +25,7 @@ pub const AWAIT_APPLIED: RaftCall<AppliedIndex, AppliedIndex> =
     raft_call::<AppliedIndex, AppliedIndex>(PeerRequestKind::AwaitApplied).needs(Feature::AppliedWaits);
 
 /// The last entry that a replica is to apply, or has applied.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct AppliedIndex {
     index: u64,
 }

@@ -4,6 +4,7 @@
 use steadfast_codec::types::Database;
 use steadfast_raft::node::api::{FoundKey, FreshnessGuarantee, ReadConsistency};
 use steadfast_raft::replica::Shard;
+use steadfast_raft::replica::election::backlog::AppliedIndex;
 use steadfast_raft::replica::election::campaign::knob::set_guard_enabled;
 
 use super::stale::stale_consistency;
@@ -283,6 +284,18 @@ fn restart_guard_keeps_the_longer_lease_after_it_is_shortened() {
         let shorter = LEASE / 10;
         let read = lease_read_after_restarts(machines, fabric, &[shorter, shorter]).await;
         read.expect_err("the lease was over before anyone else could lead");
+    });
+}
+
+/// The leader asks this before a transfer. One that the successor refuses costs the shard an election.
+#[test]
+fn a_replica_that_stays_out_of_elections_does_not_report_that_it_could_take_over() {
+    with_lease_cluster([LEASE; 3], |[_a, mut b, _c], _fabric| async move {
+        b.crash_and_restart().await;
+        sleep(LEASE / 2).await;
+        b.shard().check_restart_guard().expect_err("it may have promised");
+        b.shard().handle_await_applied(AppliedIndex::default()).await.expect("the lease ends soon");
+        b.shard().check_restart_guard().expect("it has waited for that");
     });
 }
 
