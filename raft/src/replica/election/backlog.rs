@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use steadfast_codec::types::ReplicaId;
 use steadfast_codec::{Feature, layout};
 use steadfast_io::transport::call::PeerCallError;
@@ -72,8 +72,11 @@ impl Shard {
     ) -> BoxFuture<'static, Result<AppliedIndex, PeerRequestRefusal>> {
         Box::pin(async move {
             let applied = self.wait_for_progress(|it| it.position.is_some_and(|last| wanted.index <= last.index));
+            // A replica that has just opened would refuse the leadership, after its leader has already given that up.
+            let ready = join(applied, self.inner.restart_guard.wait_for_expiry());
             // The answer shows how the wait has ended.
-            drop(timeout(self.backlog_time_max(), applied).await);
+            drop(timeout(self.backlog_time_max(), ready).await);
+            self.check_restart_guard()?;
             Ok(AppliedIndex { index: self.applied_index() })
         })
     }

@@ -159,10 +159,14 @@ impl RestartElectionGuard {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    pub(crate) async fn enable_elections_on_expiry(self, shard: Shard) {
+    pub(crate) async fn wait_for_expiry(self) {
         if let Some(until) = self.until {
             sleep_until(until).await;
         }
+    }
+
+    pub(crate) async fn enable_elections_on_expiry(self, shard: Shard) {
+        self.wait_for_expiry().await;
         shard.raft().runtime_config().elect(true);
     }
 }
