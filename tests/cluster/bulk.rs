@@ -488,6 +488,11 @@ fn assert_resumed_list_is_whole_or_absent(node: &NodeProcess, folder: &Path) {
 
 /// Returns the address of a relay to `node`, which cuts a connection in place of the answer that has `words`.
 fn relay_that_loses_an_answer(node: SocketAddr, words: &'static str) -> SocketAddr {
+    relay_answers(node, move |answer| !String::from_utf8_lossy(answer).contains(words))
+}
+
+/// Returns the address of a relay to `node`. `passes` may change each answer, or have its connection cut.
+fn relay_answers(node: SocketAddr, passes: impl Fn(&mut [u8]) -> bool + Copy + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     let relay = move |mut client: TcpStream| -> io::Result<()> {
@@ -497,7 +502,7 @@ fn relay_that_loses_an_answer(node: SocketAddr, words: &'static str) -> SocketAd
         let mut buffer = vec![0; 64 << 10];
         loop {
             let count = answers.read(&mut buffer)?;
-            if count == 0 || String::from_utf8_lossy(&buffer[..count]).contains(words) {
+            if count == 0 || !passes(&mut buffer[..count]) {
                 return client.shutdown(Shutdown::Both);
             }
             client.write_all(&buffer[..count])?;
@@ -558,6 +563,63 @@ fn a_resumed_import_has_the_user_decide_on_keys_that_a_flush_may_have_deleted() 
         assert_eq!(cluster.get(0, "k00002").as_deref(), Some(&b"newer"[..]));
         expect_success(&run("del k00002"));
     }
+}
+
+/// Imports the file `keys` in `folder`, and loses the answer that has `words`.
+fn interrupt_import(node: SocketAddr, folder: &Path, words: &'static str) {
+    let cut = import_keys_at(relay_that_loses_an_answer(node, words), folder, &[]);
+    assert_eq!(cut.status.code(), Some(7));
+}
+
+fn import_keys_at(node: SocketAddr, folder: &Path, flags: &[&str]) -> Output {
+    let mut command = Command::new(PROGRAM);
+    command.args(["import", "keys", "--endpoint", &format!("http://{node}")]).args(flags).current_dir(folder);
+    command.output().expect("the program starts")
+}
+
+#[test]
+fn a_resumed_import_names_ten_keys_that_it_leaves_out_and_counts_none_as_present() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    let [port, ..] = crate::redis::open_redis_ports(&mut cluster);
+    let (node, folder) = (cluster.nodes[0].http, cluster.root.path());
+    let mut client = crate::redis::RedisTextClient::connect(port);
+    std::fs::write(folder.join("keys"), key_lines(25)).expect("it can be written");
+    for (other_keys, code) in [(0, 0), (9_000, 9)] {
+        interrupt_import(node, folder, "\"stored\":25,");
+        // A shard remembers the keys of a small flush only.
+        let fill = format!("EVAL \"for i = 1, {other_keys} do redis.call('SET', i, i) end return 77\" 0");
+        assert!(client.run_command(&fill).contains("77"));
+        assert!(client.run_command("FLUSHALL").contains("OK"));
+        assert!(client.run_command("SET k00007 newer").contains("OK"));
+        let mut resumed = import_keys_at(node, folder, &["--resume"]);
+        let said = String::from_utf8_lossy(&resumed.stderr).into_owned();
+        assert_eq!(resumed.status.code(), Some(code), "{said}");
+        assert!(said.matches("k000").count() == 10 && said.contains("and 14 more"), "{said}");
+        if code != 0 {
+            resumed = import_keys_at(node, folder, &["--resume", "--in-doubt", "skip"]);
+        }
+        assert_eq!(String::from_utf8_lossy(&resumed.stdout).trim(), "imported 0 keys, 1 were there");
+    }
+}
+
+#[test]
+fn an_import_resumes_with_a_warning_at_a_cluster_that_tells_no_revisions() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    let folder = cluster.root.path();
+    // Until its upgrade from 0.5 is finished, a cluster answers without this header.
+    let older = relay_answers(cluster.nodes[0].http, |answer| {
+        let name = b"steadfast-import-since";
+        if let Some(at) = answer.windows(name.len()).position(|it| it == name) {
+            answer[at] = b'x';
+        }
+        true
+    });
+    std::fs::write(folder.join("keys"), key_lines(3)).expect("it can be written");
+    interrupt_import(older, folder, "\"stored\":3,");
+    assert_eq!(import_keys_at(older, folder, &["--resume", "--in-doubt", "skip"]).status.code(), Some(9));
+    let resumed = import_keys_at(older, folder, &["--resume"]);
+    assert_eq!(expect_success(&resumed).trim(), "imported 3 keys");
+    assert!(String::from_utf8_lossy(&resumed.stderr).contains("warning: until its upgrade"));
 }
 
 #[test]
