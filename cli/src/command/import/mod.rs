@@ -71,7 +71,7 @@ reason. Line N of a memcached is line N of the .keys file that the import writes
 Exits with 10 if keys were skipped, 6 if the import stopped and nothing after the reported line was
 imported (a Redis key is one or more lines), and 7 if some of it may have been. --resume resends
 that part, and keeps those of its keys that have been written or deleted since it was first sent.
-Where the cluster cannot tell, --resume names the keys and exits with 9, until --in-doubt decides.";
+Where the cluster cannot tell, --resume names ten keys and exits with 9, until --in-doubt decides.";
 
 const REQUEST_LINES_MAX: u64 = 8_192;
 /// Bytes past which a request gets no more lines.

@@ -24,6 +24,7 @@ use crate::output::escape::escape_line;
 const REMOVED_WARNING: &str = "warning: these keys were in flight, have been removed since, and stay away:";
 const UNDECIDED_HEADING: &str =
     "these keys were in flight, and either never arrived or have been deleted or changed since:";
+const NAMES_SHOWN: usize = 10;
 /// Stands for the revisions of a cluster that has told none.
 const UNKNOWN_REVISIONS: &str = "{}";
 
@@ -47,6 +48,7 @@ pub(super) struct PartSender<'a> {
     last_key: Option<u64>,
     /// The names of the keys in doubt that the user has chosen to leave out.
     pub(super) left_out: Vec<String>,
+    has_warned_of_upgrade: bool,
 }
 
 impl<'a> PartSender<'a> {
@@ -57,7 +59,17 @@ impl<'a> PartSender<'a> {
         in_doubt: Option<InDoubtChoice>,
     ) -> Self {
         let (doubted, doubted_keys) = (keeper.in_flight(), BTreeSet::new());
-        Self { client, keeper, if_absent, in_doubt, doubted, doubted_keys, last_key: None, left_out: Vec::new() }
+        Self {
+            client,
+            keeper,
+            if_absent,
+            in_doubt,
+            doubted,
+            doubted_keys,
+            last_key: None,
+            left_out: Vec::new(),
+            has_warned_of_upgrade: false,
+        }
     }
 
     /// Whether a part must end with this line, because the next is sent for the first time.
@@ -84,7 +96,7 @@ impl<'a> PartSender<'a> {
                 let noted = LinesInFlight { last_line, keys: &keys | &doubted.keys, ..doubted.clone() };
                 // A scan may return a key twice, but either copy will do.
                 if !keys.is_disjoint(&doubted.keys) {
-                    return self.resend(part, first_line, noted, place).await.map(Ok);
+                    return self.resend(part, first_line, noted, place).await;
                 }
                 self.keeper.set_in_flight(Some(noted))?;
                 return Ok(self.client.import_part(part, first_line, self.if_absent, place).await);
@@ -94,7 +106,7 @@ impl<'a> PartSender<'a> {
                 UNKNOWN_REVISIONS.clone_into(&mut doubted.revisions);
             }
             self.doubted = Some(doubted.clone());
-            return self.resend(part, first_line, doubted, place).await.map(Ok);
+            return self.resend(part, first_line, doubted, place).await;
         }
         let revisions = match self.client.revisions_for_import().await {
             Err(error) if error.is_transient() => return Ok(Err(error)),
@@ -119,29 +131,30 @@ impl<'a> PartSender<'a> {
         Ok(sent)
     }
 
-    /// Sends a part whose keys may have been stored already. If it fails, none of its lines counts as imported, since
-    /// only a success names the keys that were left out.
+    /// Sends a part whose keys may have been stored already. If the cluster looks for newer writes and fails, none of
+    /// its lines counts as imported, since only a success names the keys that were left out.
     async fn resend(
         &mut self,
         part: Bytes,
         first_line: u64,
         noted: LinesInFlight,
         place: ImportPart,
-    ) -> Result<ImportAnswer, CliError> {
+    ) -> Result<Result<ImportAnswer, ClientError>, CliError> {
         self.keeper.set_in_flight(Some(noted.clone()))?;
         let lines = self.keeper.imported_lines();
         let failed = |error| CliError::Import { error, lines };
         let (if_absent, stores_undecided) = (self.if_absent, self.in_doubt == Some(InDoubtChoice::Store));
         if self.client.revisions_for_import().await.map_err(failed)?.is_none() {
-            if stores_undecided {
-                return self.client.import_part(part, first_line, if_absent, place).await.map_err(failed);
+            if self.in_doubt != Some(InDoubtChoice::Skip) {
+                self.warn_of_upgrade();
+                return Ok(self.client.import_part(part, first_line, if_absent, place).await);
             }
             return Err(CliError::Failed {
                 what: "until its upgrade to 0.6 is finished, the cluster cannot tell which keys in flight have arrived"
                     .to_owned(),
                 state: format!("everything up to line {lines} is imported, and some after it may be"),
-                advice: "repeat the command with --in-doubt store, which stores them over any newer writes and \
-                         deletions; or finish the upgrade first"
+                advice: "finish the upgrade first; or repeat the command without --in-doubt, which stores them even \
+                         if they have been changed since"
                     .to_owned(),
                 exit: Exit::Refused,
             });
@@ -155,7 +168,7 @@ impl<'a> PartSender<'a> {
             return Err(CliError::Failed {
                 what: format!("the cluster cannot tell whether {} keys have been imported", undecided.len()),
                 state: format!(
-                    "everything up to line {lines} is imported, and some after it; the keys above are as they were"
+                    "everything up to line {lines} is imported, and some after it; those keys are as they were"
                 ),
                 advice: "repeat the command with --in-doubt store to store them, or with --in-doubt skip to leave \
                          them out"
@@ -163,8 +176,20 @@ impl<'a> PartSender<'a> {
                 exit: Exit::Refused,
             });
         }
+        // The cluster counts each key that it has not stored as kept.
+        let kept = resent.answer.kept.saturating_sub((removed.len() + undecided.len()) as u64);
         self.left_out.extend(undecided);
-        Ok(resent.answer)
+        Ok(Ok(ImportAnswer { kept, ..resent.answer }))
+    }
+
+    fn warn_of_upgrade(&mut self) {
+        if !std::mem::replace(&mut self.has_warned_of_upgrade, true) {
+            let changed = if self.if_absent { "deleted" } else { "written or deleted" };
+            print_stderr(&format!(
+                "warning: until its upgrade to 0.6 is finished, the cluster stores the keys that were in flight even \
+                 if they have been {changed} since"
+            ));
+        }
     }
 
     /// Returns the hashes of the keys that the next part of a scan may replace.
@@ -181,8 +206,11 @@ impl<'a> PartSender<'a> {
 
 fn print_keys(heading: &str, names: &[String]) {
     if !names.is_empty() {
-        let names = Vec::from_iter(names.iter().map(|name| escape_line(name.as_bytes())));
-        print_stderr(&format!("{heading}\n  {}", names.join("\n  ")));
+        let mut lines = Vec::from_iter(names.iter().take(NAMES_SHOWN).map(|name| escape_line(name.as_bytes())));
+        if NAMES_SHOWN < names.len() {
+            lines.push(format!("and {} more", names.len() - NAMES_SHOWN));
+        }
+        print_stderr(&format!("{heading}\n  {}", lines.join("\n  ")));
     }
 }
 
