@@ -124,3 +124,61 @@ async fn read_revision(node: &Node, slot: Slot, deadline: Instant) -> (u16, Opti
     let read = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await;
     (slot.number(), read.ok().map(|response| response.header.applied.0))
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use steadfast_state::entry::call::RedisReply;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    async fn run_call(node: &Node, call: RedisCall) -> RedisReply {
+        let (mut calls, deadline) = (vec![call], Instant::now() + TIMEOUT);
+        node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await.unwrap().body.remove(0)
+    }
+
+    async fn run_command(node: &Node, command: &'static str) {
+        let (name, args) = command.split_once(' ').unwrap();
+        let args = args.split(' ').map(Bytes::from).collect();
+        let call = node.commands().parse_call(Database::ZERO, name.as_bytes(), args).unwrap();
+        assert!(run_call(node, call).await.failure().is_none(), "{command}");
+    }
+
+    async fn verdict_on(node: &Node, since: &ShardRevisions, name: &'static str) -> ResentLineVerdict {
+        let key = Key::new(Database::ZERO, name.into()).unwrap();
+        let reply = run_call(&node.with_full_rights(), RedisCall::revisions_of_key(&key)).await;
+        let RedisReply::List(numbers) = &reply else { panic!("{reply:?}") };
+        let [RedisReply::Integer(present), RedisReply::Integer(known), RedisReply::Integer(bound)] = &numbers[..]
+        else {
+            panic!("{reply:?}")
+        };
+        let [present, known, bound] = [present, known, bound].map(|it| it.cast_unsigned());
+        since.judge(&key, KeyRevisions { present, known, bound })
+    }
+
+    #[test]
+    fn the_expiry_of_a_field_is_no_proof_that_a_line_has_arrived() {
+        crate::resp::tests::with_node(1, async |node| {
+            for command in [
+                "HSET old lasting 1 brief 1",
+                "HPEXPIRE old 30000 FIELDS 1 brief",
+                "HSET written lasting 1 brief 1",
+                "HPEXPIRE written 30000 FIELDS 1 brief",
+                "HSET later lasting 1 brief 1",
+                "HPEXPIRE later 900000 FIELDS 1 brief",
+            ] {
+                run_command(&node, command).await;
+            }
+            let since = ShardRevisions::new(read_revisions(&node, TIMEOUT).await, false);
+            tokio::time::sleep(Duration::from_secs(40)).await;
+            run_command(&node, "HSET written lasting 2").await;
+            assert_eq!(verdict_on(&node, &since, "old").await, ResentLineVerdict::Undecided);
+            assert_eq!(verdict_on(&node, &since, "written").await, ResentLineVerdict::Keep);
+            assert_eq!(verdict_on(&node, &since, "later").await, ResentLineVerdict::Store);
+            let since = ShardRevisions::new(read_revisions(&node, TIMEOUT).await, false);
+            assert_eq!(verdict_on(&node, &since, "old").await, ResentLineVerdict::Store);
+        });
+    }
+}
