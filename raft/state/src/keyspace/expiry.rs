@@ -67,6 +67,9 @@ impl Keyspace {
                 revision = Revision(self.applied.0 + 1);
                 self.applied = revision;
             }
+            if ReleaseVersion::V0_6 <= self.release {
+                self.removals.record_field_expiry(key.sort_key(), revision);
+            }
             let ended = self.update_collection_in_place(&key, revision, owner, |hash: &mut Hash| {
                 Ok(hash.remove_expired(now, count_max))
             });

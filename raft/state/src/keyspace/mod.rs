@@ -232,10 +232,15 @@ impl Keyspace {
         stored.unwrap_or_else(|| self.removals.last_revision(key.sort_key()))
     }
 
-    /// Returns the revision of the key's last write, even if the key is gone. 0: there was none, or it is forgotten.
+    /// Returns the revision of the key's last write, even if the key is gone. 0: there was none, it is forgotten, or the
+    /// expiry of a field has replaced it.
     pub(crate) fn known_revision(&self, key: &Key) -> Revision {
-        let stored = self.stored.get(key.sort_key()).map(StoredKeyValue::revision);
-        stored.or_else(|| self.removals.known_revision(key.sort_key())).unwrap_or_default()
+        let stored = self.stored.get(key.sort_key());
+        let last = stored.map(StoredKeyValue::revision).or_else(|| self.removals.known_revision(key.sort_key()));
+        // To suspect every hash would leave them all undecided in a shard that removes many keys.
+        let has_expiring_fields = stored.and_then(StoredKeyValue::first_field_deadline).is_some();
+        last.filter(|last| !self.removals.is_from_field_expiry(key.sort_key(), *last).unwrap_or(has_expiring_fields))
+            .unwrap_or_default()
     }
 
     /// Returns the number of keys, those past their deadline and not yet removed included.

@@ -1,7 +1,8 @@
 //! What is remembered of removed keys, so that `WATCH` notices a key that came and went.
 //!
 //! A table of fixed size keeps, by hash, the revision that each key had when it was removed. A bucket has the few
-//! highest revisions of its keys, and one bound for all others. Since 0.6, staging keys are left out.
+//! highest revisions of its keys, and one bound for all others. Since 0.6, staging keys are left out, and
+//! the revision that a hash has from the expiry of its fields gets a slot too, since that is no write.
 //!
 //! # Invariant
 //!
@@ -14,13 +15,15 @@ use std::sync::Arc;
 
 use steadfast_codec::types::Revision;
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The number of pages in the table of removed keys. A page is allocated on first use, and copied alone when it changes
 /// while a clone of the table shares it.
 const PAGES: usize = 32;
 const PAGE_BUCKETS: usize = 32;
 const BUCKET_KEYS: usize = 8;
+/// Keeps the expiry of a key's fields apart from the removal of any key.
+const FIELD_EXPIRY_SEED: u64 = 1;
 
 type RemovedKeyTablePage = [RemovedKeyBucket; PAGE_BUCKETS];
 
@@ -48,10 +51,19 @@ impl RemovedKeyTable {
 
     /// Records that `key` was removed, and had this revision.
     pub(super) fn record(&mut self, key: &[u8], revision: Revision) {
+        self.record_hashed(xxh3_64(key), revision);
+    }
+
+    /// Records that the expiry of its fields has given `key` this revision.
+    pub(super) fn record_field_expiry(&mut self, key: &[u8], revision: Revision) {
+        self.record_hashed(xxh3_64_with_seed(key, FIELD_EXPIRY_SEED), revision);
+    }
+
+    fn record_hashed(&mut self, hash: u64, revision: Revision) {
         if revision <= self.floor {
             return;
         }
-        let (index, fingerprint) = bucket_and_fingerprint(key);
+        let (index, fingerprint) = bucket_and_fingerprint(hash);
         let bucket = self.bucket_mut(index);
         // It takes its own slot, or else that of the lowest revision.
         let own = bucket.keys.iter().position(|(known, _)| *known == fingerprint);
@@ -67,7 +79,11 @@ impl RemovedKeyTable {
 
     /// Returns the highest revision that a removed version of `key` may have had.
     pub(super) fn last_revision(&self, key: &[u8]) -> Revision {
-        let (index, fingerprint) = bucket_and_fingerprint(key);
+        self.last_of_hashed(xxh3_64(key))
+    }
+
+    fn last_of_hashed(&self, hash: u64) -> Revision {
+        let (index, fingerprint) = bucket_and_fingerprint(hash);
         let Some(page) = &self.pages[index / PAGE_BUCKETS] else { return self.floor };
         let RemovedKeyBucket { keys, others } = page[index % PAGE_BUCKETS];
         let own = keys.iter().find(|(known, _)| *known == fingerprint);
@@ -76,7 +92,20 @@ impl RemovedKeyTable {
 
     /// Returns the revision of the last removed version of `key`, if the table still tells it from other keys.
     pub(super) fn known_revision(&self, key: &[u8]) -> Option<Revision> {
-        let (index, fingerprint) = bucket_and_fingerprint(key);
+        self.known_of_hashed(xxh3_64(key))
+    }
+
+    /// Whether `key` has `revision` from the expiry of its fields. `None`: the table may have forgotten that.
+    pub(super) fn is_from_field_expiry(&self, key: &[u8], revision: Revision) -> Option<bool> {
+        let hash = xxh3_64_with_seed(key, FIELD_EXPIRY_SEED);
+        match self.known_of_hashed(hash) {
+            Some(known) => Some(known == revision),
+            None => (self.last_of_hashed(hash) < revision).then_some(false),
+        }
+    }
+
+    fn known_of_hashed(&self, hash: u64) -> Option<Revision> {
+        let (index, fingerprint) = bucket_and_fingerprint(hash);
         let bucket = &self.pages[index / PAGE_BUCKETS].as_ref()?[index % PAGE_BUCKETS];
         bucket.keys.iter().find(|(known, _)| *known == fingerprint).map(|(_, revision)| *revision)
     }
@@ -88,8 +117,8 @@ impl RemovedKeyTable {
     }
 }
 
-fn bucket_and_fingerprint(key: &[u8]) -> (usize, u32) {
-    let [a, b, _, _, fingerprint @ ..] = xxh3_64(key).to_le_bytes();
+fn bucket_and_fingerprint(hash: u64) -> (usize, u32) {
+    let [a, b, _, _, fingerprint @ ..] = hash.to_le_bytes();
     (usize::from(u16::from_le_bytes([a, b])) % (PAGES * PAGE_BUCKETS), u32::from_le_bytes(fingerprint))
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The shards' revisions are noted before a batch is first sent. A key with a higher revision was written by that batch
 //! or after it began. A shard remembers only some thousand removed keys, and none from before a flush or a merge, so a
-//! missing key may be *undecided*. It is then left out and named.
+//! missing key may be *undecided*. So is a hash that has its revision from the expiry of a field. Such a key is left out
+//! and named.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ pub(super) struct ShardRevisions {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyRevisions {
     pub(super) present: u64,
-    /// That of its last known write, even if the key is gone. A miss lease counts as a write.
+    /// That of its last known write, even if the key is gone. A miss lease counts as a write. None is known once the
+    /// expiry of a field has raised its revision.
     pub(super) known: u64,
     /// The highest that it may have had.
     pub(super) bound: u64,
@@ -63,7 +65,7 @@ impl ShardRevisions {
     pub(super) fn judge(&self, key: &Key, KeyRevisions { present, known, bound }: KeyRevisions) -> ResentLineVerdict {
         let since = self.by_slot.range(..=Slot::for_key(key).number()).next_back().and_then(|(_, it)| *it);
         match since {
-            Some(since) if since < present => ResentLineVerdict::Keep,
+            Some(since) if since < present.min(known) => ResentLineVerdict::Keep,
             Some(since) if since < known => ResentLineVerdict::Removed,
             _ if bound <= since.unwrap_or(0) || self.stores_undecided => ResentLineVerdict::Store,
             _ => ResentLineVerdict::Undecided,
