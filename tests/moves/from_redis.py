@@ -214,7 +214,9 @@ def slow_consumer(bed: Testbed) -> None:
 
 def expect_job_to_be_spared(bed: Testbed, ours: Cluster, redis: Server, why: str) -> None:
     """The cut-over refuses, and the job can still be recorded."""
-    assert "--ignore-consumers" in bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"], 9, why)
+    said = bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"], 9, why)
+    advice = said.partition("  next  ")[2]
+    assert "--ignore-consumers" in advice and "--from-start" not in advice and "pausing the writers" not in said, said
     assert reply_of(redis.port, "HSET", "taken", "job", 1) == 1 and "READONLY" in reply_of(redis_port(ours), "SET", "early", 1)
 
 
@@ -237,12 +239,13 @@ def pooled_consumers(bed: Testbed) -> None:
 
 
 def harmless_consumers(bed: Testbed) -> None:
-    """One consumer waits, one polls in vain, and the others leave each job stored in Redis."""
+    """One consumer waits, one polls in vain, one has given that up, and the others leave each job stored in Redis."""
     ours, redis = bed.cluster(1, 1), bed.redis()
     script = "redis.call('HSET', KEYS[2], redis.call('RPOP', KEYS[1]), 1)"
     steps = [["RPUSH", "jobs", "a", "b", "c"], ["LMOVE", "jobs", "active", "LEFT", "LEFT"], ["EVAL", script, "2", "jobs", "taken"],
              ["RPOP", "jobs"], ["ZADD", "unacked_index", "INCR", "1", "job"], ["RPOP", "empty"]]
-    with Client(redis.port) as idle, Writer(bed.rng, lambda: [redis.port], lambda _: 10 * steps).running():
+    with Client(redis.port) as idle, Client(redis.port) as pooled, Writer(bed.rng, lambda: [redis.port], lambda _: 10 * steps).running():
+        pooled.ask("LPOP", "empty")
         idle.socket.sendall(encode([["BRPOP", "empty", 0]]))
         bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"])
     assert contents(redis_port(ours)) == contents(redis.port)
