@@ -5,7 +5,7 @@
 //! moment without such a job. Two things show that there may be one:
 //!
 //! - The master's stream has a recent pop. Unlike its statistics, the stream lacks the pops that found nothing.
-//! - A client's last pop may have found a job, however long ago, and it has not asked for the next.
+//! - A client's last pop was a blocking one and may have found a job, however long ago, and it has not asked for the next.
 //!
 //! Only a blocking pop shows that a Redis has such consumers at all. The others also serve to shorten a list.
 
@@ -48,6 +48,13 @@ pub(super) struct ConsumerWatch {
     jobs: Arc<Mutex<TakenJobs>>,
     /// The ids of the clients that may have a job.
     busy: BTreeSet<String>,
+}
+
+/// Why a job may be lost if a master took no more writes.
+pub(super) struct RiskToJobs {
+    pub(super) why: String,
+    /// The id of the client that may have the job, if one is known.
+    pub(super) client: Option<String>,
 }
 
 /// What a master's stream has shown of the jobs that were taken.
@@ -113,7 +120,7 @@ impl ConsumerWatch {
     }
 
     /// Returns why a job may be lost if the master took no more writes. Only in a pause does `None` stay true.
-    pub(super) fn find_risk(&mut self, server: &mut SourceServer) -> io::Result<Option<String>> {
+    pub(super) fn find_risk(&mut self, server: &mut SourceServer) -> io::Result<Option<RiskToJobs>> {
         // In this order, so that the stream has each pop that the list shows.
         let clients = server.list_clients("normal")?;
         let offset = server.info("replication")?.number("master_repl_offset").ok_or_else(|| unexpected("INFO"))?;
@@ -123,20 +130,20 @@ impl ConsumerWatch {
                 return Err(io::Error::other(format!("the consumers of queues cannot be watched: {error}")));
             }
             if deadline <= Instant::now() {
-                return Ok(Some(format!("{name} is slow to send its changes, in which a job may have been popped")));
+                let why = format!("{name} is slow to send its changes, in which a job may have been popped");
+                return Ok(Some(RiskToJobs { why, client: None }));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
         let quiet_time = self.jobs.lock().last_unrecorded().elapsed();
         update_busy_clients(&mut self.busy, &clients, quiet_time);
         if quiet_time < RECORDING_TIME {
-            return Ok(Some(format!("a job was popped from {name} within the last {} s", RECORDING_TIME.as_secs())));
+            let why = format!("a job was popped from {name} within the last {} s", RECORDING_TIME.as_secs());
+            return Ok(Some(RiskToJobs { why, client: None }));
         }
-        Ok(self.busy.first().map(|id| {
-            format!(
-                "a client of {name} may have popped a job, and has not asked for the next (if it has none, run \
-                 `CLIENT KILL ID {id}` there)"
-            )
+        Ok(self.busy.first().map(|id| RiskToJobs {
+            why: format!("client {id} of {name} may have popped a job, and has not asked for the next"),
+            client: Some(id.clone()),
         }))
     }
 }
@@ -200,7 +207,9 @@ fn update_busy_clients(busy: &mut BTreeSet<String>, clients: &str, quiet_time: D
         let field = |name: &str| client.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
         let is_busy = if is_pop(field("cmd=")) {
             let idle_time = field("idle=").parse().map_or(Duration::MAX, Duration::from_secs);
-            !field("flags=").contains('b') && quiet_time < idle_time.saturating_add(IDLE_TIME_ERROR)
+            is_blocking_pop(field("cmd="))
+                && !field("flags=").contains('b')
+                && quiet_time < idle_time.saturating_add(IDLE_TIME_ERROR)
         } else {
             before.contains(field("id="))
         };

@@ -34,7 +34,7 @@ use steadfast_service::admin::follow::FollowRequest;
 use tokio::runtime::Handle;
 
 use super::compare::{Comparison, calls_that_repair, scan};
-use super::consumers::{ConsumerWatch, RECORDING_TIME};
+use super::consumers::{ConsumerWatch, RECORDING_TIME, RiskToJobs};
 use super::control::{Pause, SourceServer, WITHOUT_CUT_OVER, WRITE_BAN_SETTING};
 use super::session::replace_libraries;
 use super::source::{Info, Master, RedisSource};
@@ -62,6 +62,7 @@ const BANNING_TIME: Duration = Duration::from_millis(250);
 const UNKNOWN_DOWN_AFTER: Duration = Duration::from_secs(2);
 /// A replicator that writes no checkpoint for so long has ended.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
+const COPY_ANEW: &str = "repeat the command; keys that stay different take `steadfast follow URL --from-start`";
 
 pub(super) struct CutOver {
     /// The source, as the operator has named it.
@@ -91,6 +92,14 @@ struct ConnectedMaster {
     replicas_wanted: String,
     /// `None`: the master is not known to have consumers of queues.
     consumers: Option<ConsumerWatch>,
+}
+
+/// A reason to refuse the cut-over that has advice of its own.
+#[derive(Debug, thiserror::Error)]
+#[error("{why}")]
+struct AdvisedRefusal {
+    why: String,
+    advice: String,
 }
 
 impl CutOver {
@@ -239,14 +248,15 @@ impl CutOver {
         }
         loop {
             if risk.is_none() {
+                self.say("pausing the writers");
                 let paused = pause_all(masters, limit)?;
                 risk = self.find_risk_to_jobs(masters)?;
                 if risk.is_none() {
                     return Ok(paused);
                 }
             }
-            if let Some(why) = risk.filter(|_| deadline <= Instant::now()) {
-                return Err(job_at_risk(&why));
+            if let Some(risk) = risk.filter(|_| deadline <= Instant::now()) {
+                return Err(job_at_risk(risk));
             }
             self.check_not_cancelled()?;
             std::thread::sleep(20 * POLL_INTERVAL);
@@ -255,7 +265,7 @@ impl CutOver {
     }
 
     /// Returns why a job may be lost if the masters took no more writes.
-    fn find_risk_to_jobs(&self, masters: &mut [ConnectedMaster]) -> io::Result<Option<String>> {
+    fn find_risk_to_jobs(&self, masters: &mut [ConnectedMaster]) -> io::Result<Option<RiskToJobs>> {
         if !self.spares_jobs {
             return Ok(None);
         }
@@ -280,7 +290,7 @@ impl CutOver {
         for master in masters {
             master.consumers = None;
         }
-        risk.map_or(Ok(()), |why| Err(job_at_risk(&why)))
+        risk.map_or(Ok(()), |risk| Err(job_at_risk(risk)))
     }
 
     /// Waits until the cluster has all that the masters have done so far.
@@ -328,7 +338,7 @@ impl CutOver {
             ));
         }
         let left: usize = masters.iter().map(|it| it.differing.len()).sum();
-        self.say(&format!("compared {count} keys, of which {left} keep changing; pausing the writers"));
+        self.say(&format!("compared {count} keys, of which {left} keep changing"));
         let deadline = Instant::now() + CATCH_UP_TIME_MAX;
         loop {
             let started = Instant::now();
@@ -414,9 +424,8 @@ impl CutOver {
         let ours: BTreeMap<_, _> = (0..).zip(counts).filter(|(_, keys)| 0 < *keys).collect_map();
         theirs.retain(|_, keys| 0 < *keys);
         if ours != theirs {
-            return Err(io::Error::other(format!(
-                "by database, the source has {theirs:?} keys, and the cluster {ours:?}"
-            )));
+            let why = format!("by database, the source has {theirs:?} keys, and the cluster {ours:?}");
+            return Err(io::Error::other(AdvisedRefusal { why, advice: COPY_ANEW.to_owned() }));
         }
         Ok(())
     }
@@ -499,13 +508,12 @@ fn pause_too_short(limit: Duration) -> io::Error {
 }
 
 fn refused(why: &io::Error) -> CliError {
+    let advised = why.get_ref().and_then(|it| it.downcast_ref::<AdvisedRefusal>());
     CliError::Failed {
         what: format!("the cut-over has failed: {why}"),
         state: "the source has all data and takes writes as before; the cluster keeps its copy, and takes none"
             .to_owned(),
-        advice:
-            "fix the cause, then repeat the command; keys that stay different take `steadfast follow URL --from-start`"
-                .to_owned(),
+        advice: advised.map_or("fix the cause, then repeat the command", |it| it.advice.as_str()).to_owned(),
         exit: Exit::Refused,
     }
 }
@@ -528,19 +536,21 @@ fn pause_all(masters: &[ConnectedMaster], limit: Duration) -> io::Result<(Pause,
     Ok((Pause::begin(masters.iter().map(|it| &it.server), paused_at + limit)?, paused_at))
 }
 
-fn job_at_risk(why: &str) -> io::Error {
-    io::Error::other(format!(
-        "{why}, and the job would be lost if its consumer has yet to record it. Stop the workers of queues, while the \
-         producers may go on; or add --ignore-consumers, if what is popped is no job or may be lost"
-    ))
+fn job_at_risk(RiskToJobs { why, client }: RiskToJobs) -> io::Error {
+    let kill = client.map(|id| format!(". If that client has no job, run `CLIENT KILL ID {id}` there"));
+    io::Error::other(AdvisedRefusal {
+        why: format!("{why}; the job would be lost if its consumer has yet to record it"),
+        advice: format!(
+            "stop the workers of queues, while the producers may go on, and repeat the command; or add \
+             --ignore-consumers, if what is popped is no job or may be lost{}",
+            kill.unwrap_or_default()
+        ),
+    })
 }
 
 fn differences_error<'a>(keys: impl Iterator<Item = &'a Key> + Clone) -> io::Error {
     let names: Vec<_> =
         keys.clone().take(5).map(|key| format!("{} (db {})", escape_line(key.as_bytes()), key.db())).collect();
-    io::Error::other(format!(
-        "{} keys differ between the source and the cluster, such as {}",
-        keys.count(),
-        names.join(", ")
-    ))
+    let why = format!("{} keys differ between the source and the cluster, such as {}", keys.count(), names.join(", "));
+    io::Error::other(AdvisedRefusal { why, advice: COPY_ANEW.to_owned() })
 }
