@@ -134,6 +134,25 @@ fn csv_is_read_in_common_dialects() {
 }
 
 #[test]
+fn a_file_that_is_named_as_json_gets_the_errors_of_json_unless_it_is_a_table() {
+    let read = |name: &str, text: &str| -> Result<Vec<u8>, CliError> {
+        let (mut source, mut lines) = (ImportSource::new(io::Cursor::new(text.to_owned()), name)?, Vec::new());
+        while source.append_next_line(&mut lines)? {}
+        Ok(lines)
+    };
+    for name in ["a.jsonl", "b/a.ndjson", "A.JSON", "a.jsonl.gz"] {
+        for text in [format!("// exported\n{KEY}"), format!("// exported, today\n{KEY}"), "```json\n[\n".to_owned()] {
+            let why = read(name, &text).unwrap_err().to_text();
+            assert!(why.contains("line 1: expected value") && !why.contains("key,value"), "{name}: {why}");
+        }
+        for table in ["a,1\n", "My prices\nkey,value\na,1\n"] {
+            assert!(read(name, table).unwrap().ends_with(KEY.as_bytes()), "{name}: {table}");
+        }
+    }
+    assert!(read("a.csv", "words\n").unwrap_err().to_text().contains("key,value"));
+}
+
+#[test]
 fn import_detects_binary_input_files() {
     for (bytes, words) in [
         (&b""[..], "empty"),
