@@ -102,7 +102,7 @@ impl ImportSource {
         }
         let form = if looks_like_export(&head) {
             ImportFormatReader::Export(text)
-        } else if looks_like_json(&head) {
+        } else if looks_like_json(&head) || (has_name_of_json(name) && !may_be_table(&head, is_whole)) {
             ImportFormatReader::Json(JsonRecordStreamReader::new(text))
         } else {
             let table = CsvKeyReader::new(text, &head, is_whole);
@@ -537,4 +537,15 @@ fn looks_like_json(head: &[u8]) -> bool {
         (Some(b'['), next) => matches!(next, None | Some(b'{' | b']')),
         _ => false,
     }
+}
+
+fn has_name_of_json(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    matches!(name.trim_end_matches(".gz").rsplit_once('.'), Some((_, "json" | "jsonl" | "ndjson")))
+}
+
+/// Whether `head` begins as a table does, and has no line of JSON with a key, whose commas only look like delimiters.
+fn may_be_table(head: &[u8], is_whole: bool) -> bool {
+    let has_key = |line: &[u8]| serde_json::from_slice::<Value>(line).is_ok_and(|line| line.get("key").is_some());
+    CsvKeyReader::new(head, head, is_whole).is_ok() && !head.split(|byte| *byte == b'\n').any(has_key)
 }
