@@ -38,7 +38,7 @@ use crate::entry::two_phase::PartHeader;
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::idempotency::IdempotencyTable;
 use crate::sessions::SessionTable;
-use crate::values::collection::{Collection, KeyContent};
+use crate::values::collection::{Collection, KeyContent, ValueType};
 use crate::values::sequence::ItemSequence;
 
 pub mod access_stats;
@@ -237,9 +237,9 @@ impl Keyspace {
     pub(crate) fn known_revision(&self, key: &Key) -> Revision {
         let stored = self.stored.get(key.sort_key());
         let last = stored.map(StoredKeyValue::revision).or_else(|| self.removals.known_revision(key.sort_key()));
-        // To suspect every hash would leave them all undecided in a shard that removes many keys.
-        let has_expiring_fields = stored.and_then(StoredKeyValue::first_field_deadline).is_some();
-        last.filter(|last| !self.removals.is_from_field_expiry(key.sort_key(), *last).unwrap_or(has_expiring_fields))
+        // A hash keeps no trace of its last expiring field.
+        let is_hash = stored.is_some_and(|it| it.kind() == ValueType::Hash);
+        last.filter(|last| !self.removals.is_from_field_expiry(key.sort_key(), *last).unwrap_or(is_hash))
             .unwrap_or_default()
     }
 
