@@ -85,8 +85,11 @@ impl Node {
             })?;
             inner.ctx.set_transport(transport);
             inner.spawn_tasks();
-            if inner.ctx.directory.member().is_some() {
-                inner.membership.connect_and_open_meta_replica().await.map_err(NodeStartError)?;
+            if inner.ctx.directory.member().is_some()
+                && let Err(why) = inner.membership.connect_and_open_meta_replica().await
+            {
+                Self::new(inner).stop_without_handover().await;
+                return Err(NodeStartError(why));
             }
             if let Some(formation) = inner.ctx.config.formation {
                 inner.spawn(async move |inner| Self::new(inner).admin().run_formation(formation).await);
