@@ -26,9 +26,6 @@ use super::Node;
 
 /// About what an idempotency record takes besides its reply.
 const RECORD_OVERHEAD_BYTES: usize = 128;
-/// The [parts](IdempotencyKey::for_part) of long requests get records only while a table is less than 1/N full. They
-/// are many, and other writes are refused without a record.
-const PARTS_DIVISOR: u64 = 4;
 
 /// What a client may add to any write: a lock that must still be held, an owning session, an idempotency key, or the
 /// attempt of a restore.
@@ -53,8 +50,8 @@ pub struct IdempotencyKey {
     sequence: u64,
     /// The index of the item of a batch that the key is for. Each item is a request of its own.
     item: u32,
-    /// Whether the text is made from what is written, so that the requests of two attempts need not be alike.
-    is_of_part: bool,
+    /// For the key of a [note](Node::read_note), which is written with full rights: the identity of its user.
+    note_owner: Option<String>,
 }
 
 /// The refusal of an idempotency key that is empty or too long.
@@ -65,16 +62,15 @@ pub struct InvalidIdempotencyKey;
 impl IdempotencyKey {
     pub fn new(text: &[u8], sequence: u64) -> Result<Self, InvalidIdempotencyKey> {
         let is_valid = (1..=limits::IDEMPOTENCY_KEY_BYTES_MAX).contains(&text.len());
-        let key = || Self { text: Bytes::copy_from_slice(text), sequence, item: 0, is_of_part: false };
+        let key = || Self { text: Bytes::copy_from_slice(text), sequence, item: 0, note_owner: None };
         is_valid.then(key).ok_or(InvalidIdempotencyKey)
     }
 
-    /// Returns the key for one of the writes of a long request. `part` must tell that write from any other: a repeat
-    /// gets the recorded result even if its commands differ, as by a TTL that is counted from the present.
+    /// Returns the key of the [note](Node::read_note) with this name, which a request with this key may keep.
     #[must_use]
-    pub fn for_part(&self, part: &[u8]) -> Self {
-        let hash = Sha256::new().chain_update(Sha256::digest(&self.text)).chain_update(part).finalize();
-        Self { text: Bytes::copy_from_slice(&hash), is_of_part: true, ..self.clone() }
+    pub fn for_note(&self, name: &[u8]) -> Self {
+        let hash = Sha256::new().chain_update(Sha256::digest(&self.text)).chain_update(name).finalize();
+        Self { text: Bytes::copy_from_slice(&hash), sequence: 0, item: u32::MAX, note_owner: None }
     }
 
     /// Hashes the key with its user's `identity`: cryptographically, so that no user can find a key that names
@@ -96,22 +92,17 @@ impl Node {
         self.with_modifiers(modifiers)
     }
 
-    /// Returns a key for [parts](IdempotencyKey::for_part) that stays the caller's own in a write with full rights.
-    pub fn callers_idempotency_key(&self, key: &IdempotencyKey) -> Result<IdempotencyKey, RequestError> {
-        Ok(key.for_part(self.caller_identity()?.as_bytes()))
-    }
-
-    /// Returns the version and the text of the note under a [caller's key](Self::callers_idempotency_key). A note is an
-    /// idempotency record in the shard of `slot`, or else of the key itself.
+    /// Returns the version and the text of the caller's note under a [key](IdempotencyKey::for_note). A note is an
+    /// idempotency record in the shard of `slot`.
     pub fn read_note<'a>(
         &'a self,
         key: &'a IdempotencyKey,
-        slot: Option<Slot>,
+        slot: Slot,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Option<(u64, Bytes)>, RequestError>> {
         Box::pin(async move {
-            let (node, slot) = (self.with_full_rights(), slot.unwrap_or_else(|| Slot::for_key_bytes(&key.text)));
-            let mut calls = vec![RedisCall::get_note(slot, key.id_for(&node.caller_identity()?))];
+            let node = self.with_full_rights();
+            let mut calls = vec![RedisCall::get_note(slot, key.id_for(&self.caller_identity()?))];
             let read = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await?;
             if let [RedisReply::List(parts)] = &read.body[..]
                 && let [RedisReply::Integer(version), RedisReply::Bytes(text)] = &parts[..]
@@ -127,14 +118,15 @@ impl Node {
     pub fn replace_note<'a>(
         &'a self,
         key: &'a IdempotencyKey,
-        slot: Option<Slot>,
+        slot: Slot,
         (version, text): (u64, Bytes),
         deadline: Instant,
     ) -> BoxFuture<'a, Result<bool, RequestError>> {
         Box::pin(async move {
-            let call = RedisCall::set_note(slot.unwrap_or_else(|| Slot::for_key_bytes(&key.text)), text);
+            let call = RedisCall::set_note(slot, text);
             let request = WriteRequest::batch(Vec::new(), [call], BatchExecutionContext::default());
-            let key = IdempotencyKey { sequence: version + 1, is_of_part: false, ..key.clone() };
+            let key =
+                IdempotencyKey { sequence: version + 1, note_owner: Some(self.caller_identity()?), ..key.clone() };
             let modifiers = WriteModifiers { idempotency_key: Some(key), ..WriteModifiers::default() };
             let node = self.with_full_rights().with_modifiers(modifiers);
             let written = node.keys().write(request, deadline).await;
@@ -165,7 +157,7 @@ impl Node {
                 hash.update(word);
             }
             let text = Bytes::copy_from_slice(&hash.finalize());
-            let key = IdempotencyKey { text, sequence: 0, item: u32::MAX, is_of_part: false };
+            let key = IdempotencyKey { text, sequence: 0, item: u32::MAX, note_owner: None };
             self.take_idempotency_key(key, beside, deadline).await
         })
     }
@@ -261,28 +253,32 @@ impl Node {
     fn idempotency(&self, fingerprint: impl FnOnce() -> u64) -> Result<Option<Idempotency>, RequestError> {
         let key = self.modifiers.as_ref().and_then(|it| it.idempotency_key.as_ref());
         let Some(key) = key.filter(|_| !Mutant::IdempotencyKeyIgnored.is_enabled()) else { return Ok(None) };
-        let (user, ttl) = (self.caller_identity()?, self.tuning().idempotency_ttl);
+        let (user, ttl) = (self.record_owner()?, self.tuning().idempotency_ttl);
         let (shares, share_bytes) = (&self.inner.idempotency_shares, self.idempotency_bytes_per_shard());
         // Keys with a sequence are used again, so they are few. A flood of other keys must not cost them their records.
-        let reserve_bytes = if 0 < key.sequence { share_bytes / limits::IDEMPOTENCY_RESERVE_DIVISOR } else { 0 };
+        // A note's sequence only counts its versions.
+        let has_reserve = 0 < key.sequence && key.note_owner.is_none();
+        let reserve_bytes = if has_reserve { share_bytes / limits::IDEMPOTENCY_RESERVE_DIVISOR } else { 0 };
         let idempotency = Idempotency {
             id: key.id_for(&user),
             sequence: key.sequence,
-            fingerprint: if key.is_of_part { 0 } else { fingerprint() },
+            fingerprint: fingerprint(),
             ttl: TtlMs(u64::try_from(ttl.as_millis()).expect("the setting is bounded")),
-            table_bytes_max: if key.is_of_part {
-                share_bytes / PARTS_DIVISOR
-            } else {
-                shares.table_bytes_max(&user, share_bytes, ttl) + reserve_bytes
-            },
+            table_bytes_max: shares.table_bytes_max(&user, share_bytes, ttl) + reserve_bytes,
         };
         Ok(Some(idempotency))
+    }
+
+    /// Returns the identity of the user to whom the record of this handle's idempotency key belongs.
+    fn record_owner(&self) -> Result<String, RequestError> {
+        let key = self.modifiers.as_ref().and_then(|it| it.idempotency_key.as_ref());
+        Ok(key.and_then(|it| it.note_owner.clone()).map_or_else(|| self.caller_identity(), Ok)?)
     }
 
     /// Counts the record of a request's result, if it has one, toward the share of this handle's user.
     pub(super) fn count_idempotency_record(&self, request: &WriteRequest, result: &WriteResult) {
         let is_recorded = request.modifiers().idempotency.is_some() && !matches!(result, WriteResult::Aborted { .. });
-        if is_recorded && let Ok(user) = self.caller_identity() {
+        if is_recorded && let Ok(user) = self.record_owner() {
             let bytes = RECORD_OVERHEAD_BYTES + result.approx_bytes();
             self.inner.idempotency_shares.count(user, bytes as u64, self.tuning().idempotency_ttl);
         }

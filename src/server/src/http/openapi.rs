@@ -226,7 +226,7 @@ const HEADERS: &[(&str, HeaderValueType, &str)] = &[
     (header::EXISTED, HeaderValueType::Flag, "Whether the key existed."),
     (header::EXPIRES_IN, HeaderValueType::Number, "The key's remaining TTL, in milliseconds."),
     (header::IMPORT_LINES, HeaderValueType::Number, "The number of lines known to be imported."),
-    (header::IMPORT_UNRECORDED, HeaderValueType::Text, "Why keys got no record under the idempotency key."),
+    (header::IMPORT_UNRECORDED, HeaderValueType::Text, "Why the import has ignored its idempotency key."),
     (header::LEADER, HeaderValueType::Number, "The shard's leader."),
     (header::LEASE, HeaderValueType::Text, "A miss lease: fetch the value and store it with this as `If-Match`."),
     (header::LOG_TIME, HeaderValueType::Number, "The shard's clock as of the response, in Unix milliseconds."),

@@ -24,6 +24,8 @@ use crate::memory::ClientMemoryBudget;
 const WINDOW_MEMORY_BYTES: usize = 2 * limits::IMPORT_WINDOW_BYTES_MAX;
 /// Bytes of lines that an import may buffer without a reservation.
 const SMALL_BYTES: usize = 2 << 10;
+/// Estimated memory for each byte of the lines that are kept as text until they are written.
+const MEMORY_PER_KEPT_BYTE: usize = 4;
 /// The field that marks a line as a continuation.
 const MORE: &[u8] = b"\"more\"";
 
@@ -40,6 +42,7 @@ pub(super) struct ImportLineReader {
     memory: MemoryReservation,
     /// Bytes read for the current window.
     held_bytes: usize,
+    is_reserving_by_need: bool,
 }
 
 impl ImportLineReader {
@@ -53,6 +56,7 @@ impl ImportLineReader {
             ended: false,
             memory: MemoryReservation::empty(budget),
             held_bytes: 0,
+            is_reserving_by_need: false,
         }
     }
 
@@ -61,10 +65,16 @@ impl ImportLineReader {
         Self { line_bytes_max: limits.import_line_bytes_max(), ..self }
     }
 
-    /// Lets other imports go first, now that all lines returned so far are written. While the start of a long line is
-    /// buffered, the reader keeps its reservation.
-    pub(super) fn release_memory_if_buffer_small(&mut self) {
-        self.held_bytes = self.buffer.len();
+    /// Makes the reader reserve only for the lines that have come, while there is room. That is for a caller who keeps
+    /// them for as long as a slow sender takes.
+    pub(super) fn reserving_by_need(self) -> Self {
+        Self { is_reserving_by_need: true, ..self }
+    }
+
+    /// Lets other imports go first, now that the lines returned so far are written, except `kept_bytes` of them. While
+    /// those or the start of a long line take much, the reader keeps its reservation.
+    pub(super) fn release_memory_if_buffer_small(&mut self, kept_bytes: usize) {
+        self.held_bytes = self.buffer.len() + kept_bytes;
         if self.held_bytes <= BUFFER_BYTES_MAX {
             // The old buffer is as large as the longest line.
             self.buffer = self.buffer[..].into();
@@ -76,7 +86,9 @@ impl ImportLineReader {
     /// the deadline. Cancelling the call loses nothing.
     pub(super) async fn next_line(&mut self, mut deadline: Instant) -> Result<Option<Bytes>, Box<Problem>> {
         loop {
-            if SMALL_BYTES < self.held_bytes && self.memory.is_empty() {
+            if SMALL_BYTES < self.held_bytes && !self.has_enough_memory() {
+                // Readers that waited with a part of their memory could wait for each other.
+                self.memory.try_resize(0);
                 let began = Instant::now();
                 self.memory.resize(WINDOW_MEMORY_BYTES).await;
                 deadline += began.elapsed();
@@ -109,6 +121,14 @@ impl ImportLineReader {
                 Err(_elapsed) => return Err(body::body_timeout_error()),
             }
         }
+    }
+
+    fn has_enough_memory(&mut self) -> bool {
+        if !self.is_reserving_by_need {
+            return !self.memory.is_empty();
+        }
+        let needed_bytes = WINDOW_MEMORY_BYTES.min(MEMORY_PER_KEPT_BYTE * self.held_bytes);
+        needed_bytes <= self.memory.bytes() || self.memory.try_resize(needed_bytes)
     }
 }
 

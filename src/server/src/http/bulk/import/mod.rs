@@ -7,8 +7,7 @@
 //! A collection at the end of a window may go on, so it stays [staged](store) until a line ends it. Until then none of
 //! its lines counts as imported.
 //!
-//! The windows of two attempts may differ. So under an [idempotency key](repeat), no write stands for several lines,
-//! except the one that names a staged collection.
+//! An import with an idempotency key takes its windows from [sections], which are the same in each attempt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,8 +31,8 @@ use steadfast_service::Node;
 use tokio::time::{Instant, timeout_at};
 
 use self::lines::{ImportLineReader, bad_line_error};
-use self::progress::ImportProgress;
-use self::repeat::{NumberedKeyLine, RepeatGuard};
+use self::repeat::RepeatGuard;
+use self::revisions::ShardRevisions;
 use self::store::{CollectionPart, EarlierItems, ImportLineOutcome, ImportStoreError, ImportWriter, StoreResult};
 use crate::access::secret;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
@@ -44,9 +43,10 @@ use crate::listener::DrainSignal;
 use crate::memory::ClientMemoryBudget;
 
 mod lines;
-mod progress;
+mod notes;
 mod repeat;
 mod revisions;
+mod sections;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -65,6 +65,19 @@ pub(super) struct ImportFailure {
     pub(super) problem: Box<Problem>,
     /// All lines up to this line number are processed.
     pub(super) lines: u64,
+}
+
+/// Why an import has stopped. Its error also says how far it has come.
+#[derive(Clone, Debug)]
+struct ImportStop {
+    line: u64,
+    problem: Box<Problem>,
+    /// The last line that may be imported, if any may be beyond those that are done.
+    last_in_doubt: Option<u64>,
+    /// What to do about those lines, if not to send them again.
+    hint: Option<String>,
+    /// Whether one of their writes may still take effect.
+    has_unanswered_write: bool,
 }
 
 #[derive(Debug)]
@@ -90,7 +103,7 @@ struct ImportParams {
     timeout: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ImportJob<'a> {
     node: &'a Node,
     params: ImportParams,
@@ -101,10 +114,9 @@ struct ImportJob<'a> {
     done: ImportAnswer,
     /// The collection that the next line may continue.
     last: Option<OpenImportCollection>,
-    /// A line that has ended a window, with its text. It begins the next.
-    held_line: Option<(ImportLine, Bytes)>,
+    /// A line that has ended a window. It begins the next.
+    held_line: Option<Bytes>,
     staging_id: Option<u16>,
-    guard: RepeatGuard,
 }
 
 /// The collection that the previous line of an import was about, to which the next line may add items.
@@ -131,6 +143,8 @@ struct ImportLineBatch {
     last_line: u64,
     /// Whether no further line can continue the last collection.
     ends_collection: bool,
+    /// The batch takes no key that begins after this line.
+    ends_after: Option<u64>,
 }
 
 /// Of the lines for one key in an import's batch, the one that would win if they ran in order. Only it is written.
@@ -165,54 +179,41 @@ pub(super) async fn run_import(
             ImportFailure { problem, lines: 0 }
         })?;
     }
-    let before = params.first_line - 1;
-    let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
-    let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
-    let staging_id = node.cluster_has(Feature::StagedImports).then_some(staging_id);
     // The cordon of a restore keeps all newer writes out.
     let guard = if params.restore_attempt.is_some() {
         RepeatGuard::None
     } else {
-        RepeatGuard::of_request(node, &head.headers, params.db, params.if_absent, params.first_line)
-            .map_err(|problem| ImportFailure { problem, lines: 0 })?
+        RepeatGuard::of_request(node, &head.headers).map_err(|problem| ImportFailure { problem, lines: 0 })?
     };
-    let mut import = ImportJob {
-        node,
-        params,
-        lines_read: before,
-        keys_read: 0,
-        done,
-        last: None,
-        held_line: None,
-        staging_id,
-        guard,
-    };
+    let before = params.first_line - 1;
+    let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
+    let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
+    let staging_id = node.cluster_has(Feature::StagedImports).then_some(staging_id);
+    let mut import =
+        ImportJob { node, params, lines_read: before, keys_read: 0, done, last: None, held_line: None, staging_id };
     let lines = ImportLineReader::new(body, &budget).within(node.tuning().request_limits);
-    let ended = Box::pin(import.run(lines, draining)).await;
-    let is_certain = !ended.as_ref().is_err_and(|problem| problem.outcome == Outcome::Unknown);
-    if let Some(progress) = import.guard.progress().filter(|_| is_certain) {
-        Box::pin(progress.finish(node, import.done.lines, params.timeout)).await;
+    let ended = if let RepeatGuard::Keyed(key) = &guard {
+        Box::pin(sections::run_in_sections(&mut import, key, lines, draining)).await
+    } else {
+        Box::pin(import.run(lines, draining, guard.since())).await
+    };
+    if let Err(stop) = ended {
+        return Err(ImportFailure { problem: stop.into_problem(&import.done, &guard), lines: import.done.lines });
     }
-    match ended {
-        Ok(()) => {
-            let result = import.last.as_ref().and_then(|last| last.result);
-            import.done.passed_over = result.is_some_and(|result| result != ImportLineOutcome::Stored);
-            let answer = ResentImportAnswer { answer: import.done, doubts: import.guard.doubts() };
-            let mut response = json_response(StatusCode::OK, &answer);
-            if let Some(why) = import.guard.why_unrecorded() {
-                response.headers_mut().insert(header::IMPORT_UNRECORDED, HeaderValue::from_static(why));
-            }
-            if staging_id.is_some() && repeat::asks_for_revisions(&head.headers) {
-                let by_slot = Box::pin(revisions::read_revisions(node, params.timeout)).await;
-                let text = serde_json::to_string(&by_slot).expect("numbers become JSON");
-                response
-                    .headers_mut()
-                    .insert(header::IMPORT_SINCE, HeaderValue::try_from(text).expect("it is printable"));
-            }
-            Ok(response)
-        }
-        Err(problem) => Err(ImportFailure { problem, lines: import.done.lines }),
+    if import.lines_read == 0 {
+        return Err(ImportFailure { problem: ErrorCode::BadManifest.with_detail("the body is empty"), lines: 0 });
     }
+    let answer = ResentImportAnswer { answer: import.done, doubts: guard.since().map(ShardRevisions::doubts) };
+    let mut response = json_response(StatusCode::OK, &answer);
+    if let RepeatGuard::Unrecorded(why) = guard {
+        response.headers_mut().insert(header::IMPORT_UNRECORDED, HeaderValue::from_static(why));
+    }
+    if staging_id.is_some() && repeat::asks_for_revisions(&head.headers) {
+        let by_slot = Box::pin(revisions::read_revisions(node, None, params.timeout)).await;
+        let text = serde_json::to_string(&by_slot).expect("numbers become JSON");
+        response.headers_mut().insert(header::IMPORT_SINCE, HeaderValue::try_from(text).expect("it is printable"));
+    }
+    Ok(response)
 }
 
 /// Returns the node handle that writes the imported lines: a restore's handle, if the import is part of a restore.
@@ -263,8 +264,13 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
 /// More lines than any file has, as the OpenAPI document states; sums with it cannot overflow.
 const FIRST_LINE_MAX: u64 = 1 << 47;
 
-impl ImportJob<'_> {
-    async fn run(&mut self, mut lines: ImportLineReader, mut draining: DrainSignal) -> Result<(), Box<Problem>> {
+impl<'a> ImportJob<'a> {
+    async fn run(
+        &mut self,
+        mut lines: ImportLineReader,
+        mut draining: DrainSignal,
+        since: Option<&ShardRevisions>,
+    ) -> Result<(), ImportStop> {
         loop {
             let mut window = ImportLineBatch { last_line: self.lines_read, ..ImportLineBatch::default() };
             let filled = tokio::select! {
@@ -273,25 +279,14 @@ impl ImportJob<'_> {
                 () = draining.wait_for_drain_or_client_eof() => return Err(self.shutdown_error()),
                 filled = self.read_lines_into_batch(&mut window, &mut lines) => filled,
             };
-            // If the lines end before they have proved to be a repeat, they are of another request.
-            if filled != Ok(true)
-                && let Some(Err(mismatch)) = self.guard.progress().map(ImportProgress::check_matched)
-            {
-                return Err(add_import_progress(*filled.err().unwrap_or(mismatch), &self.done, self.lines_read + 1));
-            }
             // Lines before an invalid one are still imported.
-            self.write_window(window).await?;
-            lines.release_memory_if_buffer_small();
-            if !filled.map_err(|problem| add_import_progress(*problem, &self.done, self.lines_read + 1))? {
-                break;
+            let deadline = Instant::now() + self.params.timeout;
+            self.write_window(window, since, deadline).await?;
+            lines.release_memory_if_buffer_small(0);
+            if !filled.map_err(|problem| ImportStop::at(self.lines_read + 1, problem))? {
+                return Ok(());
             }
         }
-        if self.lines_read == 0 {
-            return Err(ErrorCode::BadManifest.with_detail("the body is empty"));
-        }
-        self.guard.progress().map_or(Ok(()), ImportProgress::check_decided)?;
-        self.done.lines = self.last_whole_line();
-        Ok(())
     }
 
     /// Reads lines until the batch is full, or there are no more.
@@ -301,65 +296,61 @@ impl ImportJob<'_> {
         lines: &mut ImportLineReader,
     ) -> Result<bool, Box<Problem>> {
         let mut closes = None;
-        while window.count < limits::IMPORT_WINDOW_KEYS_MAX && window.bytes < limits::IMPORT_WINDOW_BYTES_MAX {
-            // Yield, so that buffered lines do not starve other tasks.
-            tokio::task::consume_budget().await;
-            let (line, text) = if let Some(held) = self.held_line.take() {
-                held
-            } else {
-                let deadline = Instant::now() + self.params.timeout;
-                let next = match closes {
-                    None => lines.next_line(deadline).await,
-                    Some(closes) => match timeout_at(closes, lines.next_line(deadline)).await {
-                        Ok(next) => next,
-                        Err(_elapsed) => break,
-                    },
-                };
-                let Some(text) = next? else {
-                    window.ends_collection = self.params.part.is_none_or(|part| !part.is_continued);
-                    return Ok(false);
-                };
-                let line = self.parse_line(&text, deadline).await;
-                // The collection before a bad line is whole, unless that line may be meant to continue it.
-                window.ends_collection = line.is_err() && !lines::may_continue_collection(&text);
-                (line?, text)
+        while !window.is_full() {
+            let deadline = Instant::now() + self.params.timeout;
+            let next = match (self.held_line.take(), closes) {
+                (Some(held), _) => Ok(Some(held)),
+                (None, None) => lines.next_line(deadline).await,
+                (None, Some(closes)) => match timeout_at(closes, lines.next_line(deadline)).await {
+                    Ok(next) => next,
+                    Err(_elapsed) => break,
+                },
             };
+            let Some(text) = next? else {
+                window.ends_collection = self.params.part.is_none_or(|part| !part.is_continued);
+                return Ok(false);
+            };
+            if !self.add_line(window, &text, deadline).await? {
+                self.held_line = Some(text);
+                break;
+            }
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
-            window.ends_collection = matches!(line, ImportLine::Put(_) | ImportLine::End(_) | ImportLine::Manifest(_));
-            let is_recorded = self.guard.has_records();
-            let needs_own_write =
-                is_recorded && matches!(&line, ImportLine::Put(put) if window.puts.contains_key(&put.key));
-            if needs_own_write || (window.ends_collection && self.staged().is_some()) {
-                self.held_line = Some((line, text));
-                break;
-            }
-            if let ImportLine::Put(ImportRecord { key, .. }) | ImportLine::MoreItems(key, ..) = &line {
-                let is_more = matches!(line, ImportLine::MoreItems(..));
-                let numbered = NumberedKeyLine { key, number: self.lines_read + 1, text: &text, is_more };
-                self.guard.add_line(self.node, numbered, self.params.timeout).await?;
-            }
-            let taken = self.validate_line_into_action(line)?;
-            window.ends_collection = false;
-            self.lines_read += 1;
-            let mut is_added_in_place = false;
-            match taken {
-                ImportAction::Put(put) => {
-                    window.add_record(put, self.lines_read, self.params.if_absent, self.node.wall_ms());
-                    self.keys_read += 1;
-                }
-                ImportAction::MoreItems(last, items) => {
-                    is_added_in_place = last.result == Some(ImportLineOutcome::Stored) && !last.is_staged;
-                    window.add_more_items(last, items, self.lines_read);
-                }
-                ImportAction::Nothing => {}
-            }
-            window.count += 1;
-            window.bytes += text.len();
-            window.last_line = self.lines_read;
-            if self.guard.progress().is_some_and(|it| is_added_in_place || it.ends_window(self.lines_read)) {
-                break;
-            }
         }
+        Ok(true)
+    }
+
+    /// Adds the next line to a batch. Returns false instead if the batch must end before it.
+    async fn add_line(
+        &mut self,
+        window: &mut ImportLineBatch,
+        text: &[u8],
+        deadline: Instant,
+    ) -> Result<bool, Box<Problem>> {
+        // Yield, so that buffered lines do not starve other tasks.
+        tokio::task::consume_budget().await;
+        let line = self.parse_line(text, deadline).await;
+        // The collection before a bad line is whole, unless that line may be meant to continue it.
+        window.ends_collection = line.is_err() && !lines::may_continue_collection(text);
+        let line = line?;
+        window.ends_collection = matches!(line, ImportLine::Put(_) | ImportLine::End(_) | ImportLine::Manifest(_));
+        let is_past_end = window.ends_after.is_some_and(|last| last <= self.lines_read);
+        if window.ends_collection && (is_past_end || self.staged().is_some()) {
+            return Ok(false);
+        }
+        let taken = self.validate_line_into_action(line)?;
+        window.ends_collection = false;
+        self.lines_read += 1;
+        match taken {
+            ImportAction::Put(put) => {
+                window.add_record(put, self.lines_read, self.params.if_absent, self.node.wall_ms());
+                self.keys_read += 1;
+            }
+            ImportAction::MoreItems(last, items) => window.add_more_items(last, items, self.lines_read),
+            ImportAction::Nothing => {}
+        }
+        window.count += 1;
+        window.bytes += text.len();
+        window.last_line = self.lines_read;
         Ok(true)
     }
 
@@ -434,7 +425,23 @@ impl ImportJob<'_> {
         }
     }
 
-    async fn write_window(&mut self, mut window: ImportLineBatch) -> Result<(), Box<Problem>> {
+    fn writer(&self, deadline: Instant) -> ImportWriter<'a> {
+        ImportWriter {
+            node: self.node,
+            if_absent: self.params.if_absent,
+            staging_id: self.staging_id,
+            since: None,
+            deadline,
+        }
+    }
+
+    /// Writes a batch, except the keys that have been written after the revisions of `since`.
+    async fn write_window(
+        &mut self,
+        mut window: ImportLineBatch,
+        since: Option<&ShardRevisions>,
+        deadline: Instant,
+    ) -> Result<(), ImportStop> {
         let (staged, may_go_on) = (self.staged().cloned(), !window.ends_collection && !self.done.ended);
         if let Some(staged) = staged.clone().filter(|it| !may_go_on && !window.puts.contains_key(&it.key)) {
             window.continue_collection(staged, Vec::new(), window.last_line);
@@ -449,17 +456,8 @@ impl ImportJob<'_> {
             is_last: !line.open || open_key.as_ref() != Some(&line.put.key),
             may_be_empty: line.may_be_empty || has_field_deadlines(&line.put),
         };
-        let deadline = Instant::now() + self.params.timeout;
-        let (node, if_absent) = (self.node, self.params.if_absent);
-        let guard = self.guard.clone();
-        if let Some(progress) = guard.progress().filter(|it| it.has_new_lines() && !window.puts.is_empty()) {
-            progress.check_decided()?;
-            let claimed = Box::pin(progress.claim_window(node, deadline)).await;
-            claimed.map_err(|problem| self.error_with_progress(*problem))?;
-        }
-        let is_each_alone = if_absent || guard.is_active();
-        let groups = group_by_shard(node, window.puts.into_values(), is_each_alone);
-        let writer = ImportWriter { node, if_absent, staging_id: self.staging_id, guard: &guard, deadline };
+        let groups = group_by_shard(self.node, window.puts.into_values(), self.params.if_absent || since.is_some());
+        let writer = ImportWriter { since, ..self.writer(deadline) };
         let writes: FuturesUnordered<_> = groups.into_iter().map(|it| store_group(writer, it, &part_of)).collect();
         let mut writes = writes.flat_map(stream::iter);
         let mut failed: BTreeMap<u64, ImportStoreError> = BTreeMap::new();
@@ -487,14 +485,12 @@ impl ImportJob<'_> {
             }
         }
         if failed.is_empty() {
-            let done_line = self.last_whole_line();
-            self.guard.end_window(done_line, self.last.as_ref().filter(|last| last.is_staged).map(|last| &last.key));
-            if self.guard.progress().is_none_or(ImportProgress::has_caught_up) {
-                self.done.lines = done_line;
-            }
+            let result = self.last.as_ref().and_then(|last| last.result);
+            self.done.passed_over = result.is_some_and(|result| result != ImportLineOutcome::Stored);
+            self.done.lines = self.last_whole_line();
             return Ok(());
         }
-        Err(self.batch_failures_to_problem(&failed, last_done, window.last_line))
+        Err(self.stop_at_failures(&failed, last_done, window.last_line))
     }
 
     fn count_outcome(&mut self, result: ImportLineOutcome) {
@@ -505,51 +501,52 @@ impl ImportJob<'_> {
         }
     }
 
-    /// Builds the error for a failed batch of lines: the first line that may not be imported, and the state of later
-    /// ones.
-    fn batch_failures_to_problem(
-        &mut self,
-        failed: &BTreeMap<u64, ImportStoreError>,
-        last_done: u64,
-        upto: u64,
-    ) -> Box<Problem> {
+    /// Stops at the first line of a failed batch that may not be imported, and says whether later ones may be.
+    fn stop_at_failures(&mut self, failed: &BTreeMap<u64, ImportStoreError>, last_done: u64, upto: u64) -> ImportStop {
         let (first, ImportStoreError { problem, .. }) = failed.first_key_value().expect("something failed");
-        let problem = Problem::clone(problem);
-        let is_behind = self.guard.progress().is_some_and(|it| !it.has_caught_up());
-        let is_unknown = |it: &ImportStoreError| it.is_partial || it.problem.outcome == Outcome::Unknown;
-        if !is_behind && !failed.values().any(is_unknown) && last_done < *first {
-            self.done.lines = first - 1;
-            return self.error_with_progress(problem);
-        }
-        // A note has no hash for a part of its window.
-        if !is_behind && !self.guard.progress().is_some_and(ImportProgress::is_window_noted) {
-            self.done.lines = first - 1;
-        }
-        let next = self.done.lines + 1;
-        let named = if next == *first { "it".to_owned() } else { format!("line {next}") };
+        self.done.lines = first - 1;
+        let has_unanswered_write = failed.values().any(|it| it.problem.outcome == Outcome::Unknown);
+        let is_in_doubt = has_unanswered_write || failed.values().any(|it| it.is_partial) || *first <= last_done;
+        ImportStop { last_in_doubt: is_in_doubt.then_some(upto), has_unanswered_write, ..self.stop(problem.clone()) }
+    }
+
+    /// Stops at the first line that is not done.
+    fn stop(&self, problem: Box<Problem>) -> ImportStop {
+        ImportStop::at(self.done.lines + 1, problem)
+    }
+
+    fn shutdown_error(&self) -> ImportStop {
+        let node = self.node.status().cluster().member.map_or_else(NodeId::default, |(_, node)| node);
+        let error = RequestError::NotApplied(RequestRefusal::Stopping { node });
+        self.stop(request_error_to_problem(&error, RequestKind::Write, &self.node.status().cluster()))
+    }
+}
+
+impl ImportStop {
+    fn at(line: u64, problem: Box<Problem>) -> Self {
+        Self { line, problem, last_in_doubt: None, hint: None, has_unanswered_write: false }
+    }
+
+    fn into_problem(self, done: &ImportAnswer, guard: &RepeatGuard) -> Box<Problem> {
+        let Self { line, problem, last_in_doubt, hint, .. } = self;
+        let Some(upto) = last_in_doubt else { return add_import_progress(*problem, done, line) };
+        let next = done.lines + 1;
+        let named = if next == line { "it".to_owned() } else { format!("line {next}") };
         let detail = format!(
-            "line {first}: {}; all lines before {named} are imported, some of {next} to {upto} may be, \
+            "line {line}: {}; all lines before {named} are imported, some of {next} to {upto} may be, \
              and none after them is",
             problem.detail
         );
-        let remedy = if self.guard.has_records() { "send the same Idempotency-Key" } else { "add if_absent=true" };
-        let hint = format!(
-            "resume from line {next} with first_line={next}; this overwrites newer writes to \
-             those keys unless you {remedy}"
-        );
-        let title = "The import may be partly applied";
-        let unknown = ErrorCode::OutcomeUnknown.with_title(title, detail, hint);
+        let is_keyed = matches!(guard, RepeatGuard::Keyed(_));
+        let remedy = if is_keyed { "send the same Idempotency-Key" } else { "add if_absent=true" };
+        let hint = hint.unwrap_or_else(|| {
+            format!(
+                "resume from line {next} with first_line={next}; this overwrites newer writes to \
+                 those keys unless you {remedy}"
+            )
+        });
+        let unknown = ErrorCode::OutcomeUnknown.with_title("The import may be partly applied", detail, hint);
         Box::new(Problem { leader: problem.leader, ..*unknown })
-    }
-
-    fn error_with_progress(&self, problem: Problem) -> Box<Problem> {
-        add_import_progress(problem, &self.done, self.done.lines + 1)
-    }
-
-    fn shutdown_error(&self) -> Box<Problem> {
-        let node = self.node.status().cluster().member.map_or_else(NodeId::default, |(_, node)| node);
-        let error = RequestError::NotApplied(RequestRefusal::Stopping { node });
-        self.error_with_progress(*request_error_to_problem(&error, RequestKind::Write, &self.node.status().cluster()))
     }
 }
 
@@ -572,6 +569,10 @@ fn add_import_progress(problem: Problem, done: &ImportAnswer, failed_line: u64) 
 }
 
 impl ImportLineBatch {
+    fn is_full(&self) -> bool {
+        limits::IMPORT_WINDOW_KEYS_MAX <= self.count || limits::IMPORT_WINDOW_BYTES_MAX <= self.bytes
+    }
+
     /// Adds a put. Of several lines for one key, keeps the one that would win if they ran in order.
     fn add_record(&mut self, put: ImportRecord, line: u64, if_absent: bool, now_ms: u64) {
         let expiry = |put: &ImportRecord| put.expiry.remaining_ttl(now_ms).is_ok();
@@ -668,16 +669,6 @@ async fn store_group(
     group: Vec<ImportWinningLineForKey>,
     part_of: &(dyn Fn(&ImportWinningLineForKey) -> CollectionPart + Sync),
 ) -> Vec<(ImportWinningLineForKey, StoreResult)> {
-    if writer.guard.is_done(&group[0].put.key) {
-        let part = part_of(&group[0]);
-        // Lines that a collection may go on from are staged again, or it could appear without them.
-        if part.is_last || part.earlier == EarlierItems::Stored {
-            if part.earlier == EarlierItems::Staged {
-                Box::pin(writer.discard_staged(&group[0].put.key)).await;
-            }
-            return group.into_iter().map(|line| (line, Ok(ImportLineOutcome::Stored))).collect();
-        }
-    }
     let records: Vec<_> = group.iter().map(|line| &line.put).collect();
     if let Some(results) = writer.store_strings(&records).await {
         return group.into_iter().zip(results).collect();

@@ -6,7 +6,6 @@
 //! and named.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -24,15 +23,15 @@ const SHARD_WAIT_MAX: Duration = Duration::from_secs(5);
 const DOUBTED_KEYS_MAX: usize = 10_000;
 const DOUBTED_KEY_BYTES_MAX: usize = 1 << 10;
 
-/// The revision of each range of slots, by its first slot. `None`: its shard did not answer.
+/// The revision of each range of slots, by its first slot. `None`: its shard was not asked, or did not answer.
 pub(super) type RevisionsBySlot = BTreeMap<u16, Option<u64>>;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ShardRevisions {
     by_slot: RevisionsBySlot,
     /// Whether the user has chosen to store the undecided keys.
     stores_undecided: bool,
-    doubts: Arc<Mutex<ImportDoubts>>,
+    doubts: Mutex<ImportDoubts>,
 }
 
 /// What a shard knows of a key. 0 stands for none.
@@ -59,7 +58,7 @@ pub(super) enum ResentLineVerdict {
 
 impl ShardRevisions {
     pub(super) fn new(by_slot: RevisionsBySlot, stores_undecided: bool) -> Self {
-        Self { by_slot, stores_undecided, doubts: Arc::default() }
+        Self { by_slot, stores_undecided, doubts: Mutex::default() }
     }
 
     pub(super) fn judge(&self, key: &Key, KeyRevisions { present, known, bound }: KeyRevisions) -> ResentLineVerdict {
@@ -100,13 +99,23 @@ fn describe_key(key: &Key) -> String {
     if key.db() == Database::ZERO { name.into_owned() } else { format!("{name} (db {})", key.db()) }
 }
 
-pub(super) async fn read_revisions(node: &Node, timeout: Duration) -> RevisionsBySlot {
+/// Asks the shards of `slots`, or else all.
+pub(super) async fn read_revisions(node: &Node, slots: Option<&[Slot]>, timeout: Duration) -> RevisionsBySlot {
     let (node, deadline) = (node.with_full_rights(), deadline_for_shard(timeout));
-    let mut reads = Vec::new();
-    for slot in first_slots_of_ranges(&node) {
-        reads.push(read_revision(&node, slot, deadline));
+    let first_slots = first_slots_of_ranges(&node);
+    let mut is_asked = vec![slots.is_none(); first_slots.len()];
+    for slot in slots.unwrap_or_default() {
+        is_asked[first_slots.partition_point(|first| first <= slot) - 1] = true;
     }
-    BTreeMap::from_iter(join_all(reads).await)
+    let (mut by_slot, mut reads) = (RevisionsBySlot::new(), Vec::new());
+    for (slot, is_asked) in first_slots.into_iter().zip(is_asked) {
+        by_slot.insert(slot.number(), None);
+        if is_asked {
+            reads.push(read_revision(&node, slot, deadline));
+        }
+    }
+    by_slot.extend(join_all(reads).await);
+    by_slot
 }
 
 /// Leaves at least half of `timeout` to the import itself.

@@ -14,18 +14,15 @@ use steadfast_codec::Feature;
 use steadfast_codec::types::{Key, LogTime, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_service::Node;
-use steadfast_service::modifiers::WriteModifiers;
 use steadfast_state::commands::following::staging::{STAGING_TTL, staging_key};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use steadfast_state::entry::modifiers::IdempotencyError;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::AccessDenied;
 use tokio::time::{Instant, sleep};
 
-use super::repeat::RepeatGuard;
 use super::revisions::{KeyRevisions, ResentLineVerdict, ShardRevisions};
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 
@@ -47,7 +44,8 @@ pub(super) struct ImportWriter<'a> {
     pub(super) if_absent: bool,
     /// Keeps this import's staging keys apart from others. `None`: the cluster's release builds collections in place.
     pub(super) staging_id: Option<u16>,
-    pub(super) guard: &'a RepeatGuard,
+    /// The revisions before the lines were first sent, if they have been.
+    pub(super) since: Option<&'a ShardRevisions>,
     pub(super) deadline: Instant,
 }
 
@@ -87,7 +85,7 @@ pub(super) type StoreResult = Result<ImportLineOutcome, ImportStoreError>;
 
 impl ImportWriter<'_> {
     /// Stores strings of one shard with one request. Either all have a deadline or none has, and with `if_absent` or
-    /// a guard there is one string.
+    /// `since` there is one string.
     ///
     /// `None`: they must be stored [one by one](Self::store_key), which tells which is at fault.
     pub(super) async fn store_strings(self, records: &[&ImportRecord]) -> Option<Vec<StoreResult>> {
@@ -112,7 +110,7 @@ impl ImportWriter<'_> {
             (2.., 0) => WriteRequest::transaction(Vec::new(), puts, Vec::new(), 0),
             _ => return None,
         };
-        let result = match self.replace_key(&records[0].key, request, 0).await.map(|response| response.body) {
+        let result = match self.replace_key(&records[0].key, request).await.map(|response| response.body) {
             Ok(WriteResult::ConditionFailed { .. }) => Ok(ImportLineOutcome::Kept),
             Ok(result @ WriteResult::Executed { .. }) if result.call_replies().all(|it| it.failure().is_none()) => {
                 Ok(ImportLineOutcome::Stored)
@@ -150,11 +148,8 @@ impl ImportWriter<'_> {
         let Ok(ttl) = expiry.remaining_ttl(self.node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
         let put = KeyCommand::Put { key: key.clone(), value, ttl };
         let request = WriteRequest::single(put, self.if_absent.then_some(Predicate::Absent));
-        let written = self.replace_key(key, request, 0).await?;
-        // The result may be the recorded one of a batch that has failed.
-        let Some(replies) = replies_of(written.body, false)? else { return Ok(ImportLineOutcome::Kept) };
-        let failure = replies.iter().find_map(RedisReply::failure);
-        failure.map_or(Ok(ImportLineOutcome::Stored), |why| Err(items_refused(why, false)))
+        let is_kept = matches!(self.replace_key(key, request).await?.body, WriteResult::ConditionFailed { .. });
+        Ok(if is_kept { ImportLineOutcome::Kept } else { ImportLineOutcome::Stored })
     }
 
     async fn store_collection(self, record: &ImportRecord, items: &[ImportItems], part: CollectionPart) -> StoreResult {
@@ -165,23 +160,13 @@ impl ImportWriter<'_> {
         {
             return Ok(ImportLineOutcome::Expired);
         }
-        if part.earlier == EarlierItems::Stored
-            && self.guard.has_records()
-            && let Some(since) = self.guard.revisions_for(&record.key)
-        {
-            // No revision tells how many of these items were added.
-            since.note_left_out(&record.key, ResentLineVerdict::Undecided);
-            return Ok(ImportLineOutcome::Kept);
-        }
         let takes_one_write = || {
             let [line] = items else { return false };
             let calls: VecDeque<_> = line.add_calls(&record.key, 0).take(ADD_CALLS_MAX + 1).collect();
             count_for_one_request(&calls) == calls.len()
         };
         let staging_id = self.staging_id.filter(|_| part.earlier != EarlierItems::Stored);
-        // Another attempt may find the collection at the end of a window, and must be able to read the same record.
-        let is_recorded = self.guard.has_records();
-        let Some(staging_id) = staging_id.filter(|_| is_recorded || !(is_whole && takes_one_write())) else {
+        let Some(staging_id) = staging_id.filter(|_| !(is_whole && takes_one_write())) else {
             return self.add_items(record, &record.key, items, part).await;
         };
         self.authorize_items(&record.key, items).map_err(|denied| self.to_store_error(&denied.into(), false))?;
@@ -197,8 +182,7 @@ impl ImportWriter<'_> {
             Err(error) => Err(ImportStoreError { is_partial: false, ..error }),
             added => return added,
         };
-        // A recorded result leaves this attempt's staging key behind.
-        if is_recorded || !matches!(result, Ok(ImportLineOutcome::Stored)) {
+        if !matches!(result, Ok(ImportLineOutcome::Stored)) {
             self.discard_staged(&record.key).await;
         }
         result
@@ -236,7 +220,7 @@ impl ImportWriter<'_> {
             calls.extend([call_on(staging, "HDEL", [PLACEHOLDER_FIELD.into()]), call_on(staging, "EXISTS", [])]);
         }
         calls.push(RedisCall::name_staged(staging, key, deadline, false));
-        let done = self.replace_key(key, batch(key, self.if_absent.then_some(Revision(0)), calls), 0).await?;
+        let done = self.replace_key(key, batch(key, self.if_absent.then_some(Revision(0)), calls)).await?;
         match replies_of(done.body, false)?.as_deref() {
             None => Ok(ImportLineOutcome::Kept),
             Some([RedisReply::Integer(0), ..]) => Err(items_refused(&STAGED_ITEMS_ARE_GONE, false)),
@@ -257,7 +241,7 @@ impl ImportWriter<'_> {
         let (ImportRecord { key, expiry, .. }, mut in_part) = (record, part.earlier != EarlierItems::None);
         let is_in_place = key == named;
         let lead_ms = self.node.keys().log_time_lead_ms(key.as_bytes());
-        let (mut lines, mut adds, mut step) = (items.iter(), VecDeque::new(), 0);
+        let (mut lines, mut adds) = (items.iter(), VecDeque::new());
         loop {
             if adds.is_empty() {
                 let Some(line) = lines.next() else { return Ok(ImportLineOutcome::Stored) };
@@ -275,9 +259,8 @@ impl ImportWriter<'_> {
             // Set each time: if the key expires midway, the rest must not live forever.
             calls.extend(ttl.map(|ttl| self.expiry_call(record, ttl)));
             let request = batch(named, (self.if_absent && !in_part).then_some(Revision(0)), calls);
-            let is_guarded = is_in_place && (!in_part || self.guard.has_records());
-            let done = if is_guarded {
-                self.replace_key(key, request, step).await
+            let done = if is_in_place && !in_part {
+                self.replace_key(key, request).await
             } else {
                 self.write(request).await.map_err(|error| self.to_store_error(&error, false))
             };
@@ -293,7 +276,7 @@ impl ImportWriter<'_> {
             if let Some(why) = replies.iter().find_map(RedisReply::failure) {
                 return Err(items_refused(why, is_in_place));
             }
-            (in_part, step) = (true, step + 1);
+            in_part = true;
         }
     }
 
@@ -310,40 +293,17 @@ impl ImportWriter<'_> {
         wall_ms.saturating_add(self.node.keys().log_time_lead_ms(key.as_bytes())).max(1).to_string().into()
     }
 
-    /// Sends a write that readers of `key` see, unless it is a repeat. `step` counts such writes for the same lines.
+    /// Sends a write that readers of `key` see, unless it is a repeat.
     async fn replace_key(
         self,
         key: &Key,
         request: WriteRequest,
-        step: usize,
     ) -> Result<ShardResponse<WriteResult>, ImportStoreError> {
-        let to_store_error = |error: RequestError| self.to_store_error(&error, false);
-        if let Some(since) = self.guard.revisions_for(key) {
-            return Box::pin(self.write_unless_newer(key, request, since)).await.map_err(to_store_error);
-        }
-        if let Some(progress) = self.guard.progress() {
-            if let Some(recorded) = Box::pin(self.write_with_record(key, &request, step)).await {
-                return recorded.map_err(to_store_error);
-            }
-            let noted = Box::pin(progress.note_window(self.node, self.deadline)).await;
-            noted.map_err(|problem| ImportStoreError { problem, is_partial: false })?;
-        }
-        self.write(request).await.map_err(to_store_error)
-    }
-
-    /// Sends a write under the import's idempotency key. `None`: it has not run, for lack of that key or of room.
-    async fn write_with_record(
-        self,
-        key: &Key,
-        request: &WriteRequest,
-        step: usize,
-    ) -> Option<Result<ShardResponse<WriteResult>, RequestError>> {
-        let RepeatGuard::Records(records) = self.guard else { return None };
-        let modifiers = WriteModifiers { idempotency_key: Some(records.key_for(key)), ..WriteModifiers::default() };
-        let node = self.node.with_modifiers(modifiers).for_batch_item(step);
-        let recorded = ImportWriter { node: &node, ..self }.write(request.clone()).await;
-        let no_room = RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::TableFull));
-        Some(recorded).filter(|it| it.as_ref().err() != Some(&no_room))
+        let written = match self.since {
+            Some(since) => Box::pin(self.write_unless_newer(key, request, since)).await,
+            None => self.write(request).await,
+        };
+        written.map_err(|error| self.to_store_error(&error, false))
     }
 
     /// Sends a write whose condition fails if `key` has been written since its shard had the revision in `since`.
@@ -353,8 +313,6 @@ impl ImportWriter<'_> {
         mut request: WriteRequest,
         since: &ShardRevisions,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        // The first attempt may have left a record before it noted the revisions.
-        let mut may_have_record = true;
         loop {
             let revisions = self.read_revisions(key).await?;
             let is_kept = self.if_absent && 0 < revisions.present;
@@ -371,14 +329,7 @@ impl ImportWriter<'_> {
             };
             request.conditions.clear();
             request.conditions.push(Condition { key: key.clone(), predicate });
-            let mut recorded = None;
-            if std::mem::take(&mut may_have_record) {
-                recorded = Box::pin(self.write_with_record(key, &request, 0)).await;
-            }
-            let response = match recorded {
-                Some(recorded) => recorded?,
-                None => self.write(request.clone()).await?,
-            };
+            let response = self.write(request.clone()).await?;
             if !matches!(response.body, WriteResult::ConditionFailed { .. }) {
                 return Ok(response);
             }

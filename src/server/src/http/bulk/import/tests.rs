@@ -1,7 +1,10 @@
 //! Tests of how an import reads its lines and joins them into keys.
 
+use std::pin::{Pin, pin};
+
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use serde_json::json;
 use steadfast_backup::lines::import::{AlreadyExpired, ImportExpiry};
@@ -11,10 +14,12 @@ use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::modifiers::{IdempotencyKey, WriteModifiers};
 use steadfast_state::commands::following::staging::staging_key;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
-use tokio::time::{sleep, timeout};
+use steadfast_state::entry::modifiers::IdempotencyError;
+use tokio::time::sleep;
 
+use super::sections::SECTION_LINES_MAX;
 use super::*;
-use crate::listener::MemoryReservation;
+use crate::listener::{MemoryReservation, ShutdownPhase};
 
 #[test]
 fn import_stops_at_items_that_do_not_fit_the_existing_key() {
@@ -78,17 +83,19 @@ fn continued_hash_expires_although_its_first_lines_have_left_no_key() {
     });
 }
 
-async fn try_import(
-    node: &Node,
-    query: &str,
-    (name, value): (&str, &str),
-    body: Body,
-) -> Result<Response, ImportFailure> {
-    let phase = tokio::sync::watch::Sender::default();
+fn import_request(query: &str, (name, value): (&str, &str), body: Body) -> Request {
     let request = Request::post(format!("/v1/import?{query}")).header("content-type", NDJSON);
-    let request = request.header(name, value).body(body).unwrap();
+    request.header(name, value).body(body).unwrap()
+}
+
+async fn try_request(node: &Node, request: Request) -> Result<Response, ImportFailure> {
+    let phase = tokio::sync::watch::Sender::default();
     let draining = DrainSignal::new(phase.subscribe(), None);
     Box::pin(run_import(node, draining, ClientMemoryBudget::new(0), request)).await
+}
+
+async fn try_import(node: &Node, query: &str, header: (&str, &str), body: Body) -> Result<Response, ImportFailure> {
+    try_request(node, import_request(query, header, body)).await
 }
 
 fn text_of(lines: &[&str]) -> String {
@@ -169,31 +176,6 @@ async fn assert_newer_writes_outlast(node: &Node, repeat: impl Future<Output = R
 }
 
 #[test]
-fn an_import_with_an_idempotency_key_stores_each_line_once() {
-    crate::resp::tests::with_node(2, async |node| {
-        let key = ("idempotency-key", "job");
-        send_import(&node, 2, key, &LINES_OF_EACH_KIND).await;
-        assert_newer_writes_outlast(&node, send_import(&node, 2, key, &LINES_OF_EACH_KIND)).await;
-        run_command(&node, "DEL set").await;
-        send_import(&node, 4, key, &LINES_OF_EACH_KIND[2..]).await;
-        assert_eq!(run_command(&node, "EXISTS set").await, RedisReply::Integer(0));
-
-        // The first attempt gets only as far as the first of a key's two lines.
-        let twice = [r#"{"key": "plain", "value": "1"}"#, r#"{"key": "plain", "value": "22"}"#];
-        for (lines, length) in [(&twice[..1], 1), (&twice[..], 2), (&twice[..1], 2)] {
-            send_import(&node, 2, key, lines).await;
-            assert_eq!(run_command(&node, "STRLEN plain").await, RedisReply::Integer(length));
-        }
-
-        let more = r#"{"key": "list", "type": "list", "items": ["c"], "more": true}"#;
-        for count in [1, 2, 2] {
-            send_import(&node, 7, key, &[more; 2][..count]).await;
-        }
-        assert_eq!(run_command(&node, "LLEN list").await, RedisReply::Integer(5));
-    });
-}
-
-#[test]
 fn a_resent_part_replaces_only_keys_that_are_older_than_its_first_attempt() {
     crate::resp::tests::with_node(2, async |node| {
         run_command(&node, "SET late old").await;
@@ -214,36 +196,7 @@ fn a_resent_part_replaces_only_keys_that_are_older_than_its_first_attempt() {
     });
 }
 
-#[test]
-fn an_idempotency_key_makes_no_import_fail_and_leaves_room_for_other_records() {
-    let settings = NodeTuning { memory_bytes_max: Some(1 << 20), ..NodeTuning::default() };
-    crate::resp::tests::with_configured_node(1, Default::default(), settings, async |node| {
-        let line_of = |number| format!(r#"{{"key": "k{number}", "value": "v"}}"#);
-        let lines = Vec::from_iter((0..2_000).map(line_of));
-        let lines = Vec::from_iter(lines.iter().map(String::as_str));
-        for (key, count, why) in [("few", 3, None), ("", 3, Some("bad-key")), ("many", 2_000, None)] {
-            let response = send_import(&node, 2, ("idempotency-key", key), &lines[..count]).await;
-            assert_eq!(response.headers().get("steadfast-import-unrecorded").map(|it| it.to_str().unwrap()), why);
-        }
-        assert_eq!(node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await, Ok(2_000));
-        let idempotency_key = IdempotencyKey::new(b"other", 0).ok();
-        let other = node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
-        assert_eq!(run_command(&other, "INCR counter").await, RedisReply::Integer(1));
-    });
-}
-
 const JOB: (&str, &str) = ("idempotency-key", "job");
-
-/// Runs `test` once another import has taken all room for the records of single keys. They expire after a minute.
-fn without_room_for_records(test: impl AsyncFnOnce(Node)) {
-    let idempotency_ttl = Duration::from_secs(60);
-    let settings = NodeTuning { memory_bytes_max: Some(2 << 20), idempotency_ttl, ..NodeTuning::default() };
-    crate::resp::tests::with_configured_node(1, Default::default(), settings, async |node| {
-        let lines = Vec::from_iter((0..600).map(|number| format!(r#"{{"key": "k{number}", "value": "v"}}"#)));
-        send_import(&node, 2, ("idempotency-key", "other"), &Vec::from_iter(lines.iter().map(String::as_str))).await;
-        test(node).await;
-    });
-}
 
 /// Makes the only shard forget which keys it has removed so far.
 async fn forget_removals(node: &Node) {
@@ -257,103 +210,282 @@ async fn forget_removals(node: &Node) {
     }
 }
 
-/// Has an import of [`JOB`] store `lines`, and then end as if its node had died.
-async fn interrupt_import(node: &Node, first_line: u64, lines: &[&str]) {
-    let chunks = stream::iter([Ok::<_, std::io::Error>(Bytes::from(text_of(lines)))]).chain(stream::pending());
-    let query = format!("first_line={first_line}&timeout=5s");
-    let import = try_import(node, &query, JOB, Body::from_stream(chunks));
-    assert!(timeout(Duration::from_secs(3), import).await.is_err(), "it waits for more lines");
-}
-
-/// Returns the code of the error with which an import of [`JOB`] ends, if it has one.
-async fn error_of_import(node: &Node, first_line: u64, lines: &[&str]) -> Option<String> {
-    let sent = try_import(node, &format!("first_line={first_line}"), JOB, text_of(lines).into()).await;
-    sent.err().map(|failure| failure.problem.code)
-}
-
-#[test]
-fn a_repeated_import_stores_no_key_again_that_got_no_record() {
-    // In the second case the repeat finds room.
-    for seconds in [0, 40] {
-        without_room_for_records(async |node| {
-            sleep(Duration::from_secs(seconds)).await;
-            send_import(&node, 2, JOB, &LINES_OF_EACH_KIND).await;
-            sleep(Duration::from_secs(seconds)).await;
-            assert_newer_writes_outlast(&node, send_import(&node, 2, JOB, &LINES_OF_EACH_KIND)).await;
-            run_command(&node, "DEL plain timed set list").await;
-            forget_removals(&node).await;
-            send_import(&node, 2, JOB, &LINES_OF_EACH_KIND).await;
-            let count = node.keys().count_keys(Database::ZERO, Instant::now() + limits::TIMEOUT_MAX).await;
-            assert_eq!(count, Ok(600), "a deleted key stays deleted");
-        });
+/// Runs an import a step at a time until `command` returns `reply`. It has not yet heard of the write that did so.
+async fn run_until(node: &Node, mut import: Pin<&mut impl Future>, command: &'static str, reply: i64) {
+    while run_command(node, command).await != RedisReply::Integer(reply) {
+        assert!(import.as_mut().now_or_never().is_none(), "it has ended");
+        sleep(Duration::from_millis(100)).await;
     }
 }
 
+/// Has an import of [`JOB`] end as if its node had died, once `command` returns `reply`.
+async fn interrupt_import(node: &Node, lines: &[&str], command: &'static str, reply: i64) {
+    run_until(node, pin!(send_import(node, 2, JOB, lines)), command, reply).await;
+}
+
+/// Returns the code of the error with which an import of [`JOB`] ends, and the last line that it has imported.
+async fn error_of_import(node: &Node, lines: &[&str]) -> (String, u64) {
+    let failure = try_import(node, "first_line=2", JOB, text_of(lines).into()).await.unwrap_err();
+    (failure.problem.code, failure.lines)
+}
+
+async fn assert_replies(node: &Node, expected: &[(&'static str, i64)]) {
+    for &(command, reply) in expected {
+        assert_eq!(run_command(node, command).await, RedisReply::Integer(reply), "{command}");
+    }
+}
+
+async fn json_of(response: Response) -> serde_json::Value {
+    serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
+}
+
+/// Returns `first` and `last` with so many blank lines between them.
+fn spread<'a>(first: &[&'a str], blanks: usize, last: &[&'a str]) -> Vec<&'a str> {
+    first.iter().copied().chain(std::iter::repeat_n("", blanks)).chain(last.iter().copied()).collect()
+}
+
 #[test]
-fn the_repeat_of_an_interrupted_import_without_records_stores_only_the_rest() {
-    without_room_for_records(async |node| {
-        interrupt_import(&node, 2, &LINES_OF_EACH_KIND[..4]).await;
+fn an_import_with_an_idempotency_key_stores_each_line_once() {
+    crate::resp::tests::with_node(1, async |node| {
+        send_import(&node, 2, JOB, &LINES_OF_EACH_KIND).await;
+        assert_newer_writes_outlast(&node, send_import(&node, 2, JOB, &LINES_OF_EACH_KIND)).await;
+
+        // Two attempts at once add items to the list in place.
+        let append = || send_import(&node, 7, JOB, &LINES_OF_EACH_KIND[4..]);
+        drop(tokio::join!(append(), append()));
+        assert_replies(&node, &[("LLEN list", 4)]).await;
+
+        run_command(&node, "DEL plain timed set list").await;
+        forget_removals(&node).await;
+        send_import(&node, 2, JOB, &LINES_OF_EACH_KIND).await;
+        assert_replies(&node, &[("EXISTS plain timed set list", 0)]).await;
+    });
+}
+
+#[test]
+fn a_repeated_import_gets_the_first_answer() {
+    crate::resp::tests::with_node(2, async |node| {
+        run_command(&node, "RPUSH list old").await;
+        let body = text_of(&spread(&[r#"{"key": "gone", "value": "", "expires_at_ms": 1}"#], 1, &LINES_OF_EACH_KIND));
+        for _ in 0..2 {
+            let response = try_import(&node, "if_absent=true", JOB, body.clone().into()).await.unwrap();
+            let answer = json_of(response).await;
+            let counts = ["lines", "stored", "kept", "expired", "passed_over"].map(|name| answer[name].clone());
+            assert_eq!(json!(counts), json!([7, 3, 1, 1, true]));
+        }
+    });
+}
+
+#[test]
+fn different_imports_may_share_an_idempotency_key() {
+    crate::resp::tests::with_node(2, async |node| {
+        let [_, timed, set, ..] = LINES_OF_EACH_KIND;
+        // The same first line, two files in chunks, shuffled chunks, and the same `first_line` throughout.
+        for (length, first_line) in (1..).zip([1, 1, 3, 5, 1, 3, 9, 7, 5, 4, 4]) {
+            let plain = format!(r#"{{"key": "plain", "value": "{}"}}"#, "v".repeat(length));
+            send_import(&node, first_line, JOB, &[timed, plain.as_str(), set]).await;
+            assert_replies(&node, &[("STRLEN plain", i64::try_from(length).unwrap())]).await;
+        }
+        // The same lines are new under other numbers, or with other options.
+        for query in ["first_line=2", "first_line=3", "first_line=3&if_absent=true"] {
+            run_command(&node, "DEL set").await;
+            try_import(&node, query, JOB, text_of(&[set]).into()).await.unwrap();
+            assert_replies(&node, &[("SCARD set", 1)]).await;
+        }
+    });
+}
+
+#[test]
+fn an_import_ignores_a_bad_idempotency_key_and_says_so() {
+    crate::resp::tests::with_node(1, async |node| {
+        for (key, why) in [("", Some("bad-key")), ("good", None)] {
+            let response = send_import(&node, 2, ("idempotency-key", key), &LINES_OF_EACH_KIND).await;
+            assert_eq!(response.headers().get("steadfast-import-unrecorded").map(|it| it.to_str().unwrap()), why);
+        }
+    });
+}
+
+#[test]
+fn small_imports_have_as_much_room_as_other_writes_and_leave_the_reserve() {
+    let settings = NodeTuning { memory_bytes_max: Some(1 << 20), ..NodeTuning::default() };
+    crate::resp::tests::with_configured_node(1, Default::default(), settings, async |node| {
+        let mut count = 0;
+        let failure = loop {
+            count += 1;
+            let body = text_of(&LINES_OF_EACH_KIND[..1]).into();
+            if let Err(failure) = try_import(&node, &format!("first_line={count}"), JOB, body).await {
+                break failure;
+            }
+        };
+        assert!(300 < count && failure.problem.code == "idempotency-full", "{count}: {failure:?}");
+        let no_room = RequestError::NotApplied(RequestRefusal::Idempotency(IdempotencyError::TableFull));
+        for (sequence, error) in [(0, Some(no_room)), (1, None)] {
+            let idempotency_key = IdempotencyKey::new(b"other", sequence).ok();
+            let other = node.with_modifiers(WriteModifiers { idempotency_key, ..WriteModifiers::default() });
+            let mut calls = vec![node.commands().parse_call(Database::ZERO, b"INCR", vec!["n".into()]).unwrap()];
+            let deadline = Instant::now() + limits::TIMEOUT_MAX;
+            assert_eq!(other.keys().run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await.err(), error);
+        }
+    });
+}
+
+#[test]
+fn an_idempotency_key_costs_an_import_one_commit_for_each_window_and_section() {
+    crate::resp::tests::with_node(2, async |node| {
+        let count_entries = || -> u64 {
+            let metrics = node.status().render_metrics();
+            let indexes = metrics.lines().filter(|line| line.starts_with("steadfast_shard_last_index"));
+            indexes.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).sum()
+        };
+        send_import(&node, 2, ("accept", "*/*"), &LINES_OF_EACH_KIND).await;
+        // The notes take 11 and 2 commits. The rest is for writes that share entries differently.
+        for (lines, keys, extra_max) in [(20_000, 20_000, 20), (1_000, 2, 4)] {
+            let line_of = |number: u32| format!(r#"{{"key": "k{}", "value": "{number}"}}"#, number % keys);
+            let (body, mut commits) = (Vec::from_iter((0..lines).map(line_of)).join("\n"), Vec::new());
+            for header in [("accept", "*/*"), JOB] {
+                let before = count_entries();
+                try_import(&node, "first_line=2", header, body.clone().into()).await.unwrap();
+                commits.push(count_entries() - before);
+            }
+            assert!(0 < commits[0] && commits[1] <= commits[0] + extra_max, "{lines} lines: {commits:?}");
+        }
+    });
+}
+
+#[test]
+fn the_repeat_of_an_interrupted_import_stores_only_the_rest() {
+    crate::resp::tests::with_node(1, async |node| {
+        interrupt_import(&node, &LINES_OF_EACH_KIND, "EXISTS plain timed", 2).await;
         run_command(&node, "SET plain newer").await;
         run_command(&node, "DEL timed").await;
-        send_import(&node, 2, JOB, &LINES_OF_EACH_KIND).await;
-        for (command, length) in [("STRLEN plain", 5), ("EXISTS timed", 0), ("SCARD set", 1), ("LLEN list", 2)] {
-            assert_eq!(run_command(&node, command).await, RedisReply::Integer(length), "{command}");
-        }
+        let answer = json_of(send_import(&node, 2, JOB, &LINES_OF_EACH_KIND).await).await;
+        assert_replies(&node, &[("STRLEN plain", 5), ("EXISTS timed", 0), ("SCARD set", 1), ("LLEN list", 2)]).await;
+        assert_eq!(answer["stored"], 4);
+    });
+}
+
+#[test]
+fn the_repeat_of_an_interrupted_import_stores_the_last_line_of_a_key() {
+    crate::resp::tests::with_node(1, async |node| {
+        let [one, two, three] = ["1", "22", "333"].map(|value| format!(r#"{{"key": "plain", "value": "{value}"}}"#));
+        let lines = spread(&[one.as_str(), two.as_str()], limits::IMPORT_WINDOW_KEYS_MAX, &[three.as_str()]);
+        interrupt_import(&node, &lines, "STRLEN plain", 2).await;
+        send_import(&node, 2, JOB, &lines).await;
+        assert_replies(&node, &[("STRLEN plain", 3)]).await;
     });
 }
 
 #[test]
 fn a_repeated_import_fails_over_a_key_that_may_have_been_deleted() {
-    without_room_for_records(async |node| {
-        interrupt_import(&node, 2, &LINES_OF_EACH_KIND[..2]).await;
+    crate::resp::tests::with_node(1, async |node| {
+        // The second window is in flight, but the error names the start of the section.
+        let lines = spread(&LINES_OF_EACH_KIND[..1], limits::IMPORT_WINDOW_KEYS_MAX, &LINES_OF_EACH_KIND[1..2]);
+        interrupt_import(&node, &lines, "EXISTS timed", 1).await;
         run_command(&node, "DEL timed").await;
         forget_removals(&node).await;
         for _ in 0..2 {
-            assert_eq!(error_of_import(&node, 2, &LINES_OF_EACH_KIND).await.as_deref(), Some("outcome-unknown"));
-            assert_eq!(run_command(&node, "EXISTS timed").await, RedisReply::Integer(0));
+            assert_eq!(error_of_import(&node, &lines).await, ("outcome-unknown".to_owned(), 1));
+            assert_replies(&node, &[("EXISTS timed", 0)]).await;
         }
     });
 }
 
 #[test]
-fn imports_without_records_may_share_an_idempotency_key_unless_they_cannot_be_told_apart() {
-    without_room_for_records(async |node| {
-        let [plain, timed, set, ..] = LINES_OF_EACH_KIND;
-        let (other, reused) = (r#"{"key": "plain", "value": "22"}"#, Some("idempotency-key-reused"));
-        for (first_line, lines, error, length) in [
-            (1, &[plain, timed, set][..], None, 8),
-            // The job's next import, its second part, and a repeat of the first import.
-            (1, &[other, timed][..], None, 2),
-            (3, &[r#"{"key": "plain", "value": "333"}"#][..], None, 3),
-            (1, &[plain, timed, set][..], None, 3),
-            // One that begins as the first did, and one that may be the rest of either.
-            (1, &[plain, set, other][..], reused, 3),
-            (3, &[other][..], reused, 3),
-        ] {
-            assert_eq!(error_of_import(&node, first_line, lines).await.as_deref(), error, "{lines:?}");
-            assert_eq!(run_command(&node, "STRLEN plain").await, RedisReply::Integer(length), "{lines:?}");
-        }
+fn a_repeated_import_adds_no_items_in_place_that_were_in_flight() {
+    crate::resp::tests::with_node(1, async |node| {
+        run_command(&node, "RPUSH list a").await;
+        interrupt_import(&node, &LINES_OF_EACH_KIND[4..], "LLEN list", 2).await;
+        assert_eq!(error_of_import(&node, &LINES_OF_EACH_KIND[4..]).await, ("outcome-unknown".to_owned(), 1));
+        assert_replies(&node, &[("LLEN list", 2)]).await;
     });
 }
 
 #[test]
-fn an_import_without_records_goes_on_from_the_line_that_its_error_names() {
-    without_room_for_records(async |node| {
+fn the_repeat_of_an_import_with_a_bad_line_stores_nothing_again() {
+    crate::resp::tests::with_node(1, async |node| {
         let [plain, timed, set, ..] = LINES_OF_EACH_KIND;
-        assert_eq!(error_of_import(&node, 1, &[plain, timed, "[]"]).await.as_deref(), Some("bad-line"));
-        send_import(&node, 3, JOB, &[set]).await;
-        run_command(&node, "SADD set newer").await;
-        assert_eq!(error_of_import(&node, 3, &[set]).await, None);
-        assert_eq!(error_of_import(&node, 1, &[plain, timed, set]).await.as_deref(), Some("idempotency-key-reused"));
-        assert_eq!(run_command(&node, "SCARD set").await, RedisReply::Integer(2));
+        for exists in [1, 0] {
+            assert_eq!(error_of_import(&node, &[plain, timed, "[]", set]).await, ("bad-line".to_owned(), 3));
+            assert_replies(&node, &[("DEL plain", exists), ("EXISTS set", 0)]).await;
+        }
+        send_import(&node, 4, JOB, &["", set]).await;
+        assert_replies(&node, &[("EXISTS set", 1)]).await;
+    });
+}
+
+#[test]
+fn an_import_that_has_stopped_may_be_both_resumed_and_repeated() {
+    crate::resp::tests::with_node(1, async |node| {
+        let lines = spread(&LINES_OF_EACH_KIND[..2], limits::IMPORT_WINDOW_KEYS_MAX, &LINES_OF_EACH_KIND[2..]);
+        let (phase, body) = (tokio::sync::watch::Sender::default(), text_of(&lines).into());
+        let (draining, request) =
+            (DrainSignal::new(phase.subscribe(), None), import_request("first_line=1", JOB, body));
+        let mut import = Box::pin(run_import(&node, draining, ClientMemoryBudget::new(0), request));
+        run_until(&node, import.as_mut(), "EXISTS plain timed", 2).await;
+        phase.send_replace(ShutdownPhase::Draining);
+        let done_line = import.await.unwrap_err().lines;
+        assert_eq!(usize::try_from(done_line), Ok(limits::IMPORT_WINDOW_KEYS_MAX));
+
+        send_import(&node, done_line + 1, JOB, &lines[limits::IMPORT_WINDOW_KEYS_MAX..]).await;
+        assert_newer_writes_outlast(&node, send_import(&node, 1, JOB, &lines)).await;
+    });
+}
+
+#[test]
+fn a_keyed_import_whose_body_stalls_has_stored_only_whole_sections() {
+    crate::resp::tests::with_node(1, async |node| {
+        let lines = spread(&LINES_OF_EACH_KIND[..1], SECTION_LINES_MAX - 2, &LINES_OF_EACH_KIND[1..3]);
+        let chunks = stream::iter([Ok::<_, std::io::Error>(Bytes::from(text_of(&lines)))]).chain(stream::pending());
+        let failure = try_import(&node, "timeout=5s", JOB, Body::from_stream(chunks)).await.unwrap_err();
+        assert_eq!(usize::try_from(failure.lines), Ok(SECTION_LINES_MAX));
+        assert_replies(&node, &[("DEL plain timed", 2), ("EXISTS set", 0)]).await;
+        send_import(&node, 1, JOB, &lines).await;
+        assert_replies(&node, &[("EXISTS plain timed", 0), ("EXISTS set", 1)]).await;
+    });
+}
+
+#[test]
+fn a_collection_that_is_larger_than_a_section_is_stored_once_and_whole() {
+    crate::resp::tests::with_node(1, async |node| {
+        let mut lines = spread(&LINES_OF_EACH_KIND[..4], SECTION_LINES_MAX, &LINES_OF_EACH_KIND[4..]);
+        send_import(&node, 2, JOB, &lines).await;
+        assert_newer_writes_outlast(&node, send_import(&node, 2, JOB, &lines)).await;
+        // Another collection begins with the same lines.
+        lines.extend([LINES_OF_EACH_KIND[4]; 3]);
+        send_import(&node, 2, JOB, &lines).await;
+        assert_replies(&node, &[("LLEN list", 5)]).await;
+    });
+}
+
+#[test]
+fn a_collection_of_several_keyed_requests_is_stored_once_and_whole() {
+    crate::resp::tests::with_node(1, async |node| {
+        let send = async |first_line: u64, part: &'static str, lines: &[&str]| {
+            let mut request = import_request(&format!("first_line={first_line}"), JOB, text_of(lines).into());
+            request.headers_mut().insert("steadfast-import-part", HeaderValue::from_static(part));
+            try_request(&node, request).await.unwrap();
+        };
+        let (first, more) = (&LINES_OF_EACH_KIND[3..4], &LINES_OF_EACH_KIND[4..]);
+        let rest = spread(more, SECTION_LINES_MAX, more);
+        for length in [3, 4] {
+            send(2, "7; continued", first).await;
+            send(3, "7; continues", &rest[..]).await;
+            assert_replies(&node, &[("LLEN list", length), ("RPUSH list newer", length + 1)]).await;
+        }
+        // The first items are staged no longer, and are not needed.
+        send(3, "7; continues", &rest[..]).await;
+        assert_replies(&node, &[("LLEN list", 5)]).await;
+
+        send(2, "7; continued", first).await;
+        send(3, "7; continues", more).await;
+        assert_replies(&node, &[("LLEN list", 2)]).await;
     });
 }
 
 /// Sends lines again, and returns the keys of which the response says that they are in doubt.
 async fn doubts_of_resent(node: &Node, revisions: &str, lines: &[&str]) -> serde_json::Value {
     let response = send_import(node, 2, ("steadfast-import-since", revisions), lines).await;
-    let body = response.into_body().collect().await.unwrap().to_bytes();
-    serde_json::from_slice::<serde_json::Value>(&body).unwrap()["doubts"].take()
+    json_of(response).await["doubts"].take()
 }
 
 #[test]
@@ -558,9 +690,17 @@ async fn imports_take_turns_without_timing_out() {
     let waiting = async { (second.next_line(began + second_s).await, began.elapsed().as_secs()) };
     let (waited, ()) = tokio::join!(waiting, async {
         sleep(9 * second_s).await;
-        first.release_memory_if_buffer_small();
+        first.release_memory_if_buffer_small(0);
     });
     assert_eq!(waited, (Ok(Some("line".into())), 9));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_keyed_import_holds_memory_only_for_what_it_has_sent() {
+    let budget = ClientMemoryBudget::new(0);
+    let mut lines = ImportLineReader::new("line\n".repeat(10_000).into(), &budget).reserving_by_need();
+    assert!(lines.next_line(Instant::now() + Duration::from_secs(1)).await.expect("it is free").is_some());
+    assert!((50_000..500_000).contains(&budget.held_bytes()), "{}", budget.held_bytes());
 }
 
 #[test]
