@@ -182,13 +182,13 @@ mod tests {
             ] {
                 run_command(&node, command).await;
             }
-            let since = ShardRevisions::new(read_revisions(&node, TIMEOUT).await, false);
+            let since = ShardRevisions::new(read_revisions(&node, None, TIMEOUT).await, false);
             tokio::time::sleep(Duration::from_secs(40)).await;
             run_command(&node, "HSET written lasting 2").await;
             assert_eq!(verdict_on(&node, &since, "old").await, ResentLineVerdict::Undecided);
             assert_eq!(verdict_on(&node, &since, "written").await, ResentLineVerdict::Keep);
             assert_eq!(verdict_on(&node, &since, "later").await, ResentLineVerdict::Store);
-            let since = ShardRevisions::new(read_revisions(&node, TIMEOUT).await, false);
+            let since = ShardRevisions::new(read_revisions(&node, None, TIMEOUT).await, false);
             assert_eq!(verdict_on(&node, &since, "old").await, ResentLineVerdict::Store);
         });
     }
