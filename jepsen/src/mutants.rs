@@ -309,7 +309,6 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
 /// Faults of release 0.3, and of splits and merges, which the random simulation must find unaided. The harness does not hunt them.
 pub(crate) const CAUGHT_BY_SIMULATION: &[&str] = &[
     "script-ignores-locks",
-    "deadline-not-shifted",
     "pipeline-reordered",
     "transaction-divided",
     "window-ignored",
@@ -338,6 +337,7 @@ pub(crate) const CAUGHT_BY_TOOL_DRILLS: &[&str] = &[
 /// The mutants that the simulation's seeds of splits and merges find.
 pub(crate) const CAUGHT_BY_CHANGE_SEEDS: &[&str] = &[
     "merge-keeps-clocks",
+    "deadline-not-shifted",
     "split-awaits-lost-shard",
     "edit-resets-shares",
     "split-renews-sessions",

@@ -156,7 +156,10 @@ impl ChangingCluster {
         let listed = self.site.commands(&["KEYS n:*"]).await.remove(0);
         let found: BTreeSet<_> = listed.items().iter().map(|key| key.as_str().to_owned()).collect();
         assert!(found == self.cached, "a namespace below its quota has evicted: {:?}", &self.cached - &found);
-        for ttl in self.site.commands(&for_expiring_keys(|key| format!("PTTL {key}"))).await {
+        // Most copies go to another shard, whose clock may differ.
+        self.site.commands(&for_expiring_keys(|key| format!("COPY {key} {key}:copy REPLACE"))).await;
+        let questions = ["", ":copy"].map(|suffix| for_expiring_keys(|key| format!("PTTL {key}{suffix}"))).concat();
+        for ttl in self.site.commands(&questions).await {
             let passed_ms = i64::try_from(self.ttls_set_at.elapsed().as_millis()).expect("a run is short");
             let error_ms = KEY_TTL_MS - passed_ms - ttl.as_int().expect("it is a time");
             assert!(error_ms.abs() < 1_000 + passed_ms / 19, "a key has lost or gained time: {error_ms} ms");
