@@ -62,7 +62,7 @@ impl Shard {
 
     /// Returns the replies to as many of the first calls as are quick to answer. There are none if any call must wait:
     /// for a locked slot, or for an entry that records a key's expiry.
-    pub fn read_at_once(&self, calls: &Vec<RedisCall>, Confirmation { stamp }: Confirmation) -> Vec<RedisReply> {
+    pub fn read_at_once(&self, calls: &[RedisCall], Confirmation { stamp }: Confirmation) -> Vec<RedisReply> {
         let context = CommandContext::with_default_limits(runtime::task_rng().random()).with_quick_limits();
         let (header, content) = self.response_header_and_state();
         let read = self.inner.replica.run_reads(header, &content.state, calls, (stamp, context));

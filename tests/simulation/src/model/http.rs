@@ -164,6 +164,8 @@ impl Translator<'_> {
             ("mget" | "batch" | "import", _) if status == 200 => {
                 self.add_items(&request, &body, &Fate::Answered(Value::Any))
             }
+            // A forbidden item does not keep the others from running.
+            ("batch" | "import", _) if reply.is_none() => self.add_items(&request, &body, &Fate::Unknown),
             _ if is_about_data => {
                 let fate = self.fate(reply.as_ref());
                 self.add_data_request(&request, &body, fate);
@@ -309,21 +311,21 @@ impl Translator<'_> {
             };
             let put = WriteRequest::single(put, request.parameters.has("if_absent").then_some(Predicate::Absent));
             self.begin_item(&format!("POST /v1/import: {line}"));
-            let fate = if let Fate::Answered(reply) = whole { self.fate(Some(reply)) } else { whole.clone() };
+            let fate = self.fate_of_item(whole);
             self.add_request(vec![put], self.guards(), fate);
         }
         let items = json.get("keys").items().iter().map(get).chain(json.get("ops").items().iter().cloned());
         for (at, item) in items.enumerate() {
             // What the other items name does not concern this one.
             self.begin_item(&format!("{}: {item}", text.split(" {").next().unwrap_or_default()));
-            let fate = body.get("results").items().get(at).map_or(whole.clone(), |it| {
-                let failure = || to_error(it.get("status").as_int().unwrap_or(0), it.get("problem"), it.get("outcome"));
-                self.fate(Some(&if *it.get("problem") == Value::Nil {
-                    json_result(it.get("result"))
-                } else {
-                    failure()
-                }))
-            });
+            let fate = match body.get("results").items().get(at) {
+                Some(it) if *it.get("problem") == Value::Nil => self.fate(Some(&json_result(it.get("result")))),
+                Some(it) => {
+                    let status = it.get("status").as_int().unwrap_or(0);
+                    self.fate(Some(&to_error(status, it.get("problem"), it.get("outcome"))))
+                }
+                None => self.fate_of_item(whole),
+            };
             let mut guards = self.guards_of(request);
             guards.idempotency_key = guards.idempotency_key.map(|key| format!("{key}/{at}"));
             match self.parse_operation(&item) {
@@ -333,6 +335,15 @@ impl Translator<'_> {
                 }
                 (command, predicate) => self.add_request(vec![WriteRequest::single(command, predicate)], guards, fate),
             }
+        }
+    }
+
+    /// Tells what has become of an item that has no result of its own.
+    fn fate_of_item(&mut self, whole: &Fate) -> Fate {
+        match whole {
+            Fate::Answered(reply) => self.fate(Some(reply)),
+            Fate::Unknown => self.fate(None),
+            Fate::Refused => Fate::Refused,
         }
     }
 
