@@ -128,6 +128,8 @@ fn decode_known_command(input: &mut Bytes) -> Result<LogCommand, DecodeError> {
 }
 
 impl RequestRouter {
+    /// Serves a forwarded request. The sender repeats even a write after `Err`, so that is returned only before the
+    /// request has begun to run. Any later failure is encoded in the response.
     pub fn handle_forward(
         self: Arc<Self>,
         group: GroupId,

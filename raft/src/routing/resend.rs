@@ -170,10 +170,12 @@ impl RequestRouter {
             return Err(ServeAttemptError::Retry(None));
         };
 
-        // Send the write under a new tag. Nearly always, that ends with its result or with a refusal.
+        // Send the write under a new tag. Nearly always, that ends with its result or with a refusal. The attempt stays
+        // pending until this function returns, or this node's later tags would let the replicas drop its result.
         let pending = self.pending_writes.begin(self.ctx.node_id(), shard);
         let tagged = TaggedWrite { shard, tag: TermTag { term: sent_after.term, tag: pending.tag }, request };
         let attempt = Attempt { leader_hint: Some(sent_after.term.leader.node()), ..attempt };
+        // This leads to `TaggedWrite::serve`, here or at the leader.
         let doubt = match self.attempt(&tagged, attempt).await {
             Err(ServeAttemptError::Failed(RequestError::Unknown(doubt))) => doubt,
             result => return result,
@@ -213,7 +215,7 @@ impl RequestRouter {
                 tracing::warn!(%shard, "no replica still has the result of a write that may have been applied");
                 Err(doubt.into())
             }
-            // Whatever is said of the question, the write stays in doubt.
+            // The query's own error is not passed on: its "not applied" would be taken to be about the write.
             None => Err(doubt.into()),
         }
     }
@@ -313,7 +315,8 @@ impl ShardRequest for OutcomeQuery {
         // is ahead of the entry below, because one loop proposes both.
         shard.write_outcomes().revoke(self.id);
 
-        // Once an empty entry is applied, so is every entry that could hold the write.
+        // Once an empty entry is applied, so is every entry that could hold the write. That takes an entry of the
+        // write's term or a later one: an earlier leader's would come before the write.
         let nothing = LogCommand::Write(WriteRequest::batch(Vec::new(), [], BatchExecutionContext::default()));
         // Even a shard that is overloaded is asked again: the alternative is an unknown outcome.
         let barrier = router.propose(shard, nothing, None, deadline).await.ok();

@@ -88,8 +88,8 @@ impl RequestRouter {
                 request.count_arrival(self, &target, route);
             }
 
-            // Try once. Only what cannot count twice goes on: a request that was not applied, or that is safe to
-            // resend.
+            // Try once: a write by `attempt_tagged` if it can be tagged, a read by `Self::attempt`. Only what cannot
+            // count twice goes on: a request that was not applied, or that is safe to resend.
             let attempt = Attempt { target: &target, route, leader_hint, tries, started, deadline };
             let named_leader = match request.attempt(self, attempt).await {
                 Ok(response) => return Ok(response),

@@ -1,4 +1,5 @@
-//! The writer: drains the queue, writes one batch, syncs it, calls back.
+//! The writer: drains the queue, writes one batch, syncs it, calls back. The invariants that it cites are
+//! [the log's](super), not the design's.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};

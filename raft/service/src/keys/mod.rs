@@ -238,7 +238,8 @@ impl<'a> KeysHandle<'a> {
         let is_placed_across_shards =
             request.needs_coordinator() || self.node.commands().spans_shards(request.keys(), request.calls());
         if is_placed_across_shards && request.batch_options().is_some_and(|options| 0 < options.other_clients) {
-            // A split has come between the clients of a round, none of which needs a commit across shards.
+            // A split has come between the clients of a round, none of which needs a commit across shards. Nothing is
+            // overloaded, but after a refusal each of them sends its calls alone.
             return Err(RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Commits }));
         }
 

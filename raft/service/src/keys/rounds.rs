@@ -259,7 +259,8 @@ impl<'a> KeysHandle<'a> {
             }
         }
 
-        // Otherwise begin again, as a request of its own.
+        // Otherwise begin again, as a request of its own. A read by lease now takes a quorum check, since the lease may
+        // be what has failed.
         let deadline = self.inner.ctx.stalls.extend(time.start, time.end);
         let mut response = self.run_calls(&mut client.calls, ReadConsistency::Linearizable, deadline).await;
         if let Err(RequestError::NotApplied(RequestRefusal::NoLeader { waited_ms, .. })) = &mut response {
@@ -342,7 +343,7 @@ impl Future for RoundMember<'_> {
             }
             RoundOutcome::Read(served, _) => return Poll::Ready(Ok(*served)),
             RoundOutcome::Written(served) => {
-                // The first member has said so as the round's writer.
+                // Tell the pacer that this client has its reply. For the first member, `Shard::write` has done that.
                 if 0 < offset {
                     member.round.replica.note_reply();
                 }
@@ -430,7 +431,7 @@ impl<'a> RoundRunner<'a> {
         let early = poll_immediate(&mut write).await;
         drop(gathering);
         let written = match early {
-            Some(refused) => refused,
+            Some(result) => result,
             None => write.await,
         };
 

@@ -25,7 +25,8 @@
 //! wait](super::locks).
 //!
 //! *A read must also see what earlier reads saw.* A follower may have applied and shown an entry before this leader
-//! has. So after the check, a read still waits for the highest commit index that was sent: see [`super::read_index`].
+//! has. So after the check, a read still waits for the highest commit index that had been sent when it arrived, or
+//! at any later moment: see [`super::read_index`].
 //!
 //! *A peer that has just restarted* may reply: votes are durable before they are granted, so its
 //! recovered vote is no lower. A peer refuses if its replica is not open, is being repaired, has

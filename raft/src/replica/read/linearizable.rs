@@ -72,6 +72,8 @@ impl Shard {
     ///
     /// Other replicas may have served newer data: see [`super::read_index`].
     pub(crate) async fn confirm_and_wait_applied(&self) -> ReadConfirmResult {
+        // The index may be taken before the check: this read has arrived, so any read that sees a later index overlaps
+        // it. A round must take it afterwards, because further reads join it.
         let shown = self.inner.network.highest_commit_index_sent();
         let stamp = if self.is_sole_voter() { None } else { self.inner.reads.queue.request().await?? };
         self.wait_until_applied(shown).await?;

@@ -35,7 +35,8 @@ impl Shard {
                 drop(timeout(GATHERING_TIME_MAX, end).await);
             }
             let guard = proposer.pacer.linger_to_gather().await;
-            // Connections that are ready to run now add their writes too, even if nobody expected them.
+            // Connections that are ready to run now add their writes too, even if nobody expected them. This is a
+            // yield which, unlike `yield_now`, does not wait for the runtime to poll the sockets.
             wait_for_second_poll().await;
             guard
         })

@@ -304,8 +304,10 @@ impl ProposeLoop {
             loop {
                 batch = self.propose_batch(batch).await;
                 if !self.owed_pause.is_zero() {
-                    // The commands that are left have been checked against the present locks.
-                    Box::pin(self.pause_writes(batch.is_empty())).await;
+                    // The commands that are left have been checked against the present locks, which an interruption
+                    // could change.
+                    let may_interrupt = batch.is_empty();
+                    Box::pin(self.pause_writes(may_interrupt)).await;
                 }
                 if batch.is_empty() {
                     break;
