@@ -91,10 +91,10 @@ pub trait ShardRequest: ShardCodec + Send + Sync + Sized {
     }
 
     /// Counts a client's request at the local replicas whose leaders it needs, so that those can follow their clients.
-    fn count_arrival(&self, _router: &RequestRouter, target: &RequestRoute, route: ForwardingMode) {
+    fn count_arrival(&self, _router: &RequestRouter, target: &RequestRoute, forwarding: ForwardingMode) {
         let needs_leader = target.is_for_key && !self.allows_any_replica();
         if let Some(shard) = target.local_replica.as_ref().filter(|_| needs_leader) {
-            shard.arrivals().count(route == ForwardingMode::Redirect);
+            shard.arrivals().count(forwarding == ForwardingMode::Redirect);
         }
     }
 
@@ -169,7 +169,7 @@ impl RequestRoute {
 #[derive(Clone, Copy, Debug)]
 pub struct Attempt<'a> {
     pub(super) target: &'a RequestRoute,
-    pub(super) route: ForwardingMode,
+    pub(super) forwarding: ForwardingMode,
     /// The node that is said to lead the shard. Only a node without a replica needs this hint.
     pub(super) leader_hint: Option<NodeId>,
     /// How many attempts of the request came before this one.

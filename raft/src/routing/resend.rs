@@ -121,7 +121,7 @@ impl Attempt<'_> {
     /// a replica or be allowed to forward.
     pub(super) fn can_tag(&self) -> bool {
         self.target.table.cluster_map().release().has(Feature::TaggedWrites)
-            && (self.target.local_replica.is_some() || self.route == ForwardingMode::Proxy)
+            && (self.target.local_replica.is_some() || self.forwarding == ForwardingMode::Proxy)
     }
 }
 

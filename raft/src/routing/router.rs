@@ -69,7 +69,7 @@ impl RequestRouter {
     pub async fn route_and_serve_with_retries<R: ShardRequest>(
         &self,
         request: &R,
-        route: ForwardingMode,
+        forwarding: ForwardingMode,
         mut deadline: Instant,
     ) -> Result<R::Response, RequestError> {
         let started = Instant::now();
@@ -85,12 +85,12 @@ impl RequestRouter {
                 return Err(RequestError::NotApplied(RequestRefusal::Misplaced { shard }));
             }
             if tries == 0 {
-                request.count_arrival(self, &target, route);
+                request.count_arrival(self, &target, forwarding);
             }
 
             // Try once: a write by `attempt_tagged` if it can be tagged, a read by `Self::attempt`. Only what cannot
             // count twice goes on: a request that was not applied, or that is safe to resend.
-            let attempt = Attempt { target: &target, route, leader_hint, tries, started, deadline };
+            let attempt = Attempt { target: &target, forwarding, leader_hint, tries, started, deadline };
             let named_leader = match request.attempt(self, attempt).await {
                 Ok(response) => return Ok(response),
                 Err(ServeAttemptError::Retry(leader)) => leader,
@@ -200,7 +200,7 @@ impl RequestRouter {
         request: &R,
         attempt: Attempt<'_>,
     ) -> AttemptResult<R::Response> {
-        let Attempt { target, route, deadline, .. } = attempt;
+        let Attempt { target, forwarding, deadline, .. } = attempt;
 
         // A stale read need not wait for a split or merge to end.
         if request.allows_any_replica()
@@ -213,11 +213,11 @@ impl RequestRouter {
 
         // Serve the request here if this replica believes that it leads. It may be wrong: a write then does not commit,
         // and a read's quorum check fails.
-        let destination = match (&target.local_replica, route) {
+        let destination = match (&target.local_replica, forwarding) {
             (None, _) if self.is_about_to_open(attempt) => None,
             (Some(shard), _) if request.allows_any_replica() => return request.serve(self, shard, deadline).await,
             (_, ForwardingMode::Redirect | ForwardingMode::Local) => {
-                return self.serve_without_forwarding(target, request, route, deadline).await;
+                return self.serve_without_forwarding(target, request, forwarding, deadline).await;
             }
             (Some(shard), ForwardingMode::Proxy) => match shard.leadership().leader {
                 Some(leader) if leader == shard.replica_id() => return request.serve(self, shard, deadline).await,
@@ -257,14 +257,14 @@ impl RequestRouter {
         &self,
         target: &RequestRoute,
         request: &R,
-        route: ForwardingMode,
+        forwarding: ForwardingMode,
         deadline: Instant,
     ) -> AttemptResult<R::Response> {
         match &target.local_replica {
             Some(shard) if shard.leadership().leader == Some(shard.replica_id()) => {
                 return request.serve(self, shard, deadline).await;
             }
-            Some(shard) if route == ForwardingMode::Local => {
+            Some(shard) if forwarding == ForwardingMode::Local => {
                 if let Some(read) = request.serve_at_follower(self, shard, deadline) {
                     return read.await;
                 }

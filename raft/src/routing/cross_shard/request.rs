@@ -77,7 +77,7 @@ impl ShardRequest for CrossShardWrite<'_> {
         self.0.is_read_only() || self.0.batch_options().is_some() && !self.0.calls().any(|call| call.is_write())
     }
 
-    fn count_arrival(&self, router: &RequestRouter, target: &RequestRoute, _route: ForwardingMode) {
+    fn count_arrival(&self, router: &RequestRouter, target: &RequestRoute, _forwarding: ForwardingMode) {
         let owners =
             self.0.keys().take(COUNTED_KEYS_MAX).map(|key| target.table.shard_for_slot(Slot::for_key_bytes(key)));
         let shards = owners.flatten().chain([ShardId::META]);
