@@ -8,7 +8,7 @@ use steadfast_client::api::diagnostics::{Diagnostics, MountFacts, PeerRoundTrip,
 use steadfast_client::api::health::Severity::{self, Note, Serious, Warning as Warn};
 use steadfast_client::api::health::{
     CHECKS, ClusterReport, EndpointStatusResult, Finding, FollowedSource, HealthFacts, MissingDiagnostics, NodeFacts,
-    NodeHealth, PortFacts, Scope, TableUsage,
+    NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
 };
 use steadfast_client::api::jobs::JobsView;
 
@@ -287,6 +287,7 @@ const PROVOCATIONS: &[Provocation] = &[
     ("tls-off", Note, "n2", |it| it.nodes[1].view.certificate_days = None),
     ("tls-optional", Note, "n2", |it| set(it, "tls_optional", "true")),
     ("unauthenticated", Warn, "n2", |it| node_2(it).unauthenticated = true),
+    ("no-users", Note, "there are no users", |it| it.tokens = TokenLifetimes::without_users()),
     ("versions-differ", Warn, "0.2.0 on n2; 0.3.0 on n1, n3", |it| it.nodes[1].view.version = "0.2.0".into()),
     ("upgrade-held", Warn, "n2: started with", |it| node_2(it).holds_upgrade = true),
     ("unoptimised-build", Warn, "n2", |it| node_2(it).unoptimised = true),

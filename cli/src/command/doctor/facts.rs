@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::api::cluster::{ClusterView, NodesView};
-use crate::api::health::{ClusterReport, HealthFacts, MissingDiagnostics, NodeFacts};
+use crate::api::health::{ClusterReport, HealthFacts, MissingDiagnostics, NodeFacts, TokenLifetimes};
 use crate::api::units::duration_to_ms;
 use crate::api::users::UsersView;
 use crate::client::{Client, ClientError};
@@ -34,6 +34,9 @@ pub(super) async fn collect(client: &Client) -> Result<HealthFacts, ClientError>
     let members = client.get_json_at::<NodesView>(endpoint, "/v1/cluster/nodes").await;
     let users = client.get_json_at::<UsersView>(endpoint, "/v1/users").await;
     facts.members = members.map(|view| view.nodes).unwrap_or_default();
+    if users.as_ref().is_ok_and(|view| view.users.values().all(|user| !user.enabled)) {
+        facts.tokens = TokenLifetimes::without_users();
+    }
     for (name, user) in users.iter().flat_map(|view| &view.users).filter(|(_, user)| user.enabled) {
         user.tokens.iter().for_each(|token| facts.tokens.add(name, &token.name, token.expires_in_ms));
     }

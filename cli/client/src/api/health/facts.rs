@@ -115,18 +115,27 @@ pub struct TableUsage {
 
 /// The milliseconds that users' tokens have left, by user and name. A token that was rotated counts as its successor.
 #[derive(Clone, Debug, Default)]
-pub struct TokenLifetimes(BTreeMap<(String, String), u64>);
+pub struct TokenLifetimes {
+    by_name: BTreeMap<(String, String), u64>,
+    /// False also if the users could not be read.
+    pub(super) is_without_users: bool,
+}
 
 impl TokenLifetimes {
+    /// Returns the tokens of a cluster that is known to have no enabled user.
+    pub fn without_users() -> Self {
+        Self { is_without_users: true, ..Self::default() }
+    }
+
     /// Adds a token. `left_ms` is 0 if the token has expired, and `None` if it is valid until revoked.
     pub fn add(&mut self, user: &str, name: &str, left_ms: Option<u64>) {
-        let longest_ms = self.0.entry((user.to_owned(), name.to_owned())).or_default();
+        let longest_ms = self.by_name.entry((user.to_owned(), name.to_owned())).or_default();
         *longest_ms = left_ms.unwrap_or(u64::MAX).max(*longest_ms);
     }
 
     /// Returns the user, name and milliseconds left of each valid token that will expire.
     pub fn ending(&self) -> impl Iterator<Item = (&str, &str, u64)> {
-        let ending = self.0.iter().filter(|(_, left_ms)| (1..u64::MAX).contains(*left_ms));
+        let ending = self.by_name.iter().filter(|(_, left_ms)| (1..u64::MAX).contains(*left_ms));
         ending.map(|((user, name), left_ms)| (&**user, &**name, *left_ms))
     }
 }

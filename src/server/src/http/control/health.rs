@@ -89,9 +89,13 @@ fn node_health(report: &NodeHealthReport, hazards: &NodeHazards) -> NodeHealth {
 }
 
 pub(super) fn token_lifetimes(node: &Node) -> TokenLifetimes {
-    let (mut lifetimes, now_ms) = (TokenLifetimes::default(), node.wall_ms());
     // A node without the cluster map knows no tokens.
-    for (name, user) in node.settings().users().iter().flat_map(|it| &it.users).filter(|(_, user)| user.is_enabled) {
+    let Ok(directory) = node.settings().users() else { return TokenLifetimes::default() };
+    if directory.users.values().all(|user| !user.is_enabled) {
+        return TokenLifetimes::without_users();
+    }
+    let (mut lifetimes, now_ms) = (TokenLifetimes::default(), node.wall_ms());
+    for (name, user) in directory.users.iter().filter(|(_, user)| user.is_enabled) {
         for token in &user.tokens {
             lifetimes.add(name, &token.name, token.expires_at_ms.map(|at_ms| at_ms.saturating_sub(now_ms)));
         }

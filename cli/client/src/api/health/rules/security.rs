@@ -122,6 +122,15 @@ pub(super) const SECURITY: Check = Check {
                 })
             },
         },
+        Rule {
+            code: "no-users",
+            scope: Scope::Production,
+            severity: Severity::Note,
+            when: "no [user](operate/security.md#users) is enabled",
+            what: "there are no users, so every client that gets in is an administrator",
+            fix: "give each person and application a login of its own, as `steadfast user --help` shows",
+            examine: |facts| Vec::from_iter(facts.tokens.is_without_users.then(Evidence::default)),
+        },
     ],
 };
 
