@@ -21,6 +21,7 @@ UNITS_S = {"s": 1, "m": 60, "h": 3_600}
 
 def rules(speed: int) -> str:
     """The rules for a cache, with their waits and windows divided by the speed."""
+    # See exceptions.toml: alert-of-a-full-cache.
     text, omitted = re.subn(r" *# Omit it with eviction.*\n *- alert: .*\n(?: {8}.*\n)*", "", RULES.read_text())
     assert omitted == 1
     text = text.replace('job="steadfast"', 'job=~"steadfast.*"')
