@@ -1,5 +1,5 @@
-//! Every bound in the system. A queue, buffer or loop whose bound is not here is a bug
-//! (invariant 10). Units are part of the names.
+//! Bounds on keys, requests, the log and time. The other bounds lie beside the code that they limit, and a queue, buffer or
+//! loop without any is a bug (invariant 10). Units are part of the names.
 
 use std::time::Duration;
 

@@ -7,6 +7,7 @@
 //!
 //! A collection that may go on is left to the next section. If it fills that too, its lines are staged as they come,
 //! and the section grows until the collection ends. No reader sees staged lines, so each attempt stages its own.
+//! If it skipped them, another import that begins alike could give half a collection its name.
 //!
 //! # Invariants
 //!
