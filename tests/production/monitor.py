@@ -20,11 +20,8 @@ UNITS_S = {"s": 1, "m": 60, "h": 3_600}
 
 
 def rules(speed: int) -> str:
-    """The rules for a cache, with their waits and windows divided by the speed."""
-    # See exceptions.toml: alert-of-a-full-cache.
-    text, omitted = re.subn(r" *# Omit it with eviction.*\n *- alert: .*\n(?: {8}.*\n)*", "", RULES.read_text())
-    assert omitted == 1
-    text = text.replace('job="steadfast"', 'job=~"steadfast.*"')
+    """The rules, with their waits and windows divided by the speed."""
+    text = RULES.read_text().replace('job="steadfast"', 'job=~"steadfast.*"')
     return re.sub(r"(for: |\[)(\d+)([smh])\b", lambda it: f"{it[1]}{int(it[2]) * UNITS_S[it[3]] // speed}s", text)
 
 

@@ -84,9 +84,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} found damaged data, so its disk or memory may be failing. Read its log."
           runbook: docs/operate/runbooks.md#replicadamaged
-      # Omit it with eviction, where full memory is normal.
       - alert: DataNearMemoryMax
-        expr: steadfast_memory_bytes{part="data"} / steadfast_memory_budget_bytes > 0.9
+        expr: >-
+          steadfast_memory_bytes{part="data"} / steadfast_memory_budget_bytes > 0.9
+            unless ignoring (part) steadfast_eviction_enabled == 1
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -131,7 +131,7 @@ monitoring:
   labels: {}
   # A secret with a user's token under the key `token`. If empty, Prometheus gets the cluster token.
   tokenSecret: ""
-  # Such as [DataNearMemoryMax] for a cluster that evicts, or [BackupTooOld] for one without backups.
+  # Such as [BackupTooOld] for a cluster without backups.
   disabledAlerts: []
 
 backup:

@@ -21,6 +21,7 @@ use steadfast_raft::node::fitness::Fitness;
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::counts::EvictedExpiredCounts;
 use steadfast_raft::replica::namespaces::NamespaceCacheStats;
+use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::keyspace::access_stats::key_hash;
 use steadfast_state::keyspace::usage::KeyTotals;
 use steadfast_state::machine::meta::ClusterMap;
@@ -326,6 +327,9 @@ impl<'a> StatusHandle<'a> {
             "The memory_max in effect; infinite without a limit",
             ConstGauge::new(memory_max),
         );
+        let evicts = self.node.settings().eviction_policy() != EvictionPolicy::NoEviction;
+        let help = "1 if the cluster has an eviction policy, so that full memory is normal";
+        registry.register("eviction_enabled", help, ConstGauge::new(i64::from(evicts)));
         let backup_at = self.inner.ctx.routing_table().cluster_map().last_backup_at().unwrap_or_default();
         let help = "When the latest stored backup was taken, or 0; alert on its age";
         registry.register("last_backup_timestamp_seconds", help, ConstGauge::new(backup_at.0 / 1_000));
