@@ -82,3 +82,46 @@ fn exports_and_imports_carry_databases_long_keys_and_the_empty_key() {
         assert!(exported(connection, &resumed, "key").await == [lines[3].clone(), lines[5].clone()]);
     });
 }
+
+#[test]
+fn a_session_gets_the_ttl_of_its_body_unless_the_query_has_one() {
+    run_test_on_in_memory_http(1, async |connection| {
+        let padded = format!("{{}}{}", " ".repeat(9_000));
+        for (query, body, ttl_ms) in [
+            ("", r#"{"ttl": "1m"}"#, Some(60_000)),
+            ("", r#"{"Name": "job", "TTL": "30s"}"#, Some(30_000)),
+            ("", r#"{"ttl_ms": 20000}"#, Some(20_000)),
+            ("", "name=job&ttl=1m\n", Some(60_000)),
+            ("", r#"{"ttl": 60}"#, None),
+            ("?ttl=5s", r#"{"ttl": 60}"#, Some(5_000)),
+            ("", r#"{"name": "job", "ttl": null, "ttl_ms": 0}"#, Some(10_000)),
+            ("", "null", Some(10_000)),
+            ("", padded.as_str(), Some(10_000)),
+        ] {
+            let answer = connection.request_text("admin", &format!("POST /v1/sessions{query}"), body).await;
+            let answer: Value = serde_json::from_str(&answer).unwrap();
+            assert_eq!(answer["ttl_ms"].as_u64(), ttl_ms, "{body:.50}");
+            assert_eq!(answer["code"].as_str(), ttl_ms.is_none().then_some("bad-ttl"));
+        }
+    });
+}
+
+#[test]
+fn a_deletion_does_not_overlook_the_fence_or_the_database_in_its_body() {
+    run_test_on_in_memory_http(1, async |connection| {
+        let session = send(connection, "POST /v1/sessions?ttl=1h", Value::Null).await;
+        let lock = format!("/v1/locks/job?session={}", session["id"]);
+        let fence = send(connection, &format!("POST {lock}"), Value::Null).await["fence"].as_u64().unwrap();
+        for (target, body, status) in [
+            (lock.as_str(), json!({ "fence": fence - 1 }), 409),
+            (lock.as_str(), json!({ "fence": fence }), 204),
+            ("/v1/kv/a", json!({ "db": 3 }), 400),
+            ("/v1/kv/a?db=3", json!({ "db": 3 }), 204),
+            ("/v1/kv/a", json!({ "db": 0 }), 204),
+            ("/v1/kv/a", json!({ "db": "orders" }), 204),
+        ] {
+            let response = connection.send_request(Some("admin"), &format!("DELETE {target}"), &body.to_string()).await;
+            assert_eq!(response.status().as_u16(), status, "{target} {body}");
+        }
+    });
+}
