@@ -6,6 +6,7 @@
 //!
 //! Large bodies wait for memory: see [`super::upload`].
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -20,6 +21,7 @@ use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use steadfast_client::api::problem::Problem;
+use steadfast_codec::CollectMap;
 use steadfast_codec::types::Value;
 use steadfast_service::Node;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -184,6 +186,26 @@ fn require_empty_json_object(body: &[u8], example: &str) -> Result<(), Box<Probl
         Ok(asked) if asked.is_empty() => Ok(()),
         Ok(_) | Err(_) => Err(ErrorCode::BadJson.with_hint("this request takes no fields in its body", example)),
     }
+}
+
+/// Reads the fields of a small JSON object or form, where a caller may have put what belongs in the query. Names are in
+/// lower case, and fields that are empty or 0 are left out. Any other body has no fields, and is no error.
+pub(super) async fn read_stray_fields(body: Body, deadline: Instant) -> Result<BTreeMap<String, String>, Box<Problem>> {
+    let bytes = match read_body(body, EMPTY_BYTES_MAX, deadline).await {
+        Ok(bytes) => bytes,
+        Err(problem) if problem.status == StatusCode::PAYLOAD_TOO_LARGE => Bytes::new(),
+        Err(problem) => return Err(problem),
+    };
+    let field = |name: &str, value: &str| (name.to_ascii_lowercase(), value.trim().trim_matches('"').to_owned());
+    let mut fields = match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&bytes) {
+        Ok(object) => object.iter().map(|(name, value)| field(name, &value.to_string())).collect_map(),
+        Err(_not_json) => {
+            let pairs = str::from_utf8(&bytes).unwrap_or_default().split('&').filter_map(|it| it.split_once('='));
+            pairs.map(|(name, value)| field(name, value)).collect_map()
+        }
+    };
+    fields.retain(|_, value| !matches!(value.as_str(), "" | "0" | "null"));
+    Ok(fields)
 }
 
 /// Rejects an encoded body (such as gzip): the encoding would not be stored, so readers would get

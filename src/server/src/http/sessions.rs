@@ -32,12 +32,22 @@ const TTL_DEFAULT: &str = "10s";
 
 const _: () = assert!(SHARED_PERMITS == limits::LOCK_HOLDERS_MAX);
 
-pub(super) async fn open(app: &HttpSharedState, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
+pub(super) async fn open(app: &HttpSharedState, _: &HttpConnectionContext, mut request: Request) -> HttpHandlerResult {
+    let sent = std::mem::take(request.body_mut());
     let (query, timeout) = parse_query(&request, &[QueryParam::Ttl])?;
+    let deadline = Instant::now() + timeout;
+    let asked = match query.get(QueryParam::Ttl) {
+        Some(text) => Some(text.to_owned()),
+        None => {
+            // A caller that got a shorter TTL than it has sent would work on under locks that it has lost.
+            let mut fields = body::read_stray_fields(sent, deadline).await?;
+            fields.remove("ttl").or_else(|| fields.get("ttl_ms").map(|ms| format!("{ms}ms")))
+        }
+    };
     let refuse = |detail: String| ErrorCode::BadTtl.with_hint(detail, "ttl=10s");
-    let ttl_ms = units::parse_ms(query.get(QueryParam::Ttl).unwrap_or(TTL_DEFAULT));
+    let ttl_ms = units::parse_ms(asked.as_deref().unwrap_or(TTL_DEFAULT));
     let ttl = SessionTtl::from_ms(ttl_ms.map_err(|it| refuse(it.to_string()))?).map_err(|it| refuse(it.to_string()))?;
-    let session = app.node.sessions().open(ttl, Instant::now() + timeout).await.map_err(write_problem(app))?;
+    let session = app.node.sessions().open(ttl, deadline).await.map_err(write_problem(app))?;
     Ok(json_response(StatusCode::CREATED, &session_view(session)))
 }
 
@@ -136,9 +146,14 @@ pub(super) async fn release(
 ) -> HttpHandlerResult {
     let (query, timeout) = parse_query(&request, &[QueryParam::Fence, QueryParam::Sequence, QueryParam::Session])?;
     let node = with_idempotency_key(app, &request, &query)?;
-    let token = query.number(QueryParam::Fence)?;
+    let mut token = query.number::<u64>(QueryParam::Fence)?;
     let (lock, session) = (parse_lock_name(request.uri())?, parse_session(&query)?);
     let deadline = Instant::now() + timeout;
+    if token.is_none() {
+        // Without its token, a late release would free a later grant.
+        let fields = body::read_stray_fields(request.into_body(), deadline).await?;
+        token = fields.get("fence").and_then(|text| text.parse().ok());
+    }
     let mut draining = caller.draining.clone();
     node.sessions()
         .release_lock(LockRelease { lock, session, token }, deadline, Box::pin(draining.wait_for_end()))
