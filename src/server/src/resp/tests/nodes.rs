@@ -451,3 +451,21 @@ fn info_at_a_follower_counts_what_was_acknowledged_before() {
         }
     });
 }
+
+#[test]
+fn a_flush_or_a_swap_waits_no_longer_for_a_majority_than_other_commands() {
+    for shards in [1, 3] {
+        with_nodes(3, shards, async |nodes| {
+            let at = (nodes.leader(0) + 1) % 3;
+            // Unlike the node's other ports, this one keeps its connections without a majority.
+            let port = Arc::new(open_port(&nodes.ports[at].node, false));
+            nodes.cut_off(at);
+            for command in ["FLUSHDB", "FLUSHALL", "SWAPDB 0 1"] {
+                let started = Instant::now();
+                let reply = RespTestClient::connect(&port).run_inline(command).await;
+                assert!(started.elapsed() < 2 * RedisTimeout::default().duration, "{command}: {:?}", started.elapsed());
+                assert!(reply.starts_with("-CLUSTERDOWN") || reply.starts_with("-TRYAGAIN"), "{command}: {reply}");
+            }
+        });
+    }
+}
