@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom;
-use steadfast_codec::types::Database;
+use steadfast_codec::types::{Database, ShardId};
 use steadfast_codec::{Encode, Feature, SlotSet, limits};
 use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::node::elapsed_ms;
@@ -63,6 +63,27 @@ enum Destination {
 }
 
 impl<'a> KeysHandle<'a> {
+    /// Waits until the shards that a flush or a swap needs can serve, or fails as a read of one of them does.
+    pub fn wait_for_covered_shards(self, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
+        Box::pin(async move {
+            // Older nodes answer no probe.
+            if !self.node.cluster_has(Feature::CrossShardRequests) {
+                return Ok(());
+            }
+            retry_misplaced!(self.node, self.probe_covered_shards(deadline).await)
+        })
+    }
+
+    async fn probe_covered_shards(self, deadline: Instant) -> Result<(), RequestError> {
+        let slots = self.node.covered_slots();
+        let covered = self.node.shards_covering(&slots).map_err(RequestError::NotApplied)?;
+        let mut shards: Vec<_> = covered.iter().map(|it| it.shard).collect();
+        if matches!(self.destinations_for(&slots).as_deref(), Ok([Destination::AllShards])) {
+            shards.push(ShardId::META);
+        }
+        try_join_all(shards.iter().map(|shard| self.inner.router.probe_shard(*shard, deadline))).await.map(drop)
+    }
+
     /// Deletes the keys with `prefix` in `db`, or in all databases if `db` is `None`, in one commit. While a node still
     /// runs 0.2, commits follow each other until no key is left or the deadline is near.
     pub fn delete_prefix(

@@ -59,14 +59,22 @@ pub(super) async fn swap_databases(it: ConnectionCommandContext<'_>) -> RespHand
     if !port.node.commands().allows_cross_slot() {
         return Err("SWAPDB is not allowed in cluster mode".into());
     }
-    let swapped = it.session.login.node.keys().swap_databases(dbs, Instant::now() + limits::TIMEOUT_MAX).await;
+    let deadline = begin_long_write(port).await?;
+    let swapped = it.session.login.node.keys().swap_databases(dbs, deadline).await;
     let reply = swapped.map_err(|error| request_error_reply(&error))?;
     reply.failure().cloned().map_or(Ok(RedisReply::Done), Err)
 }
 
+/// Returns the deadline of a write of all keys, once its shards can serve. The work may take long, but a shard without a
+/// majority gets only the usual time: a write that waited on could delete what its client stores after giving up.
+async fn begin_long_write(port: &RedisPortState) -> Result<Instant, Failure> {
+    port.node.keys().wait_for_covered_shards(port.deadline()).await.map_err(|error| request_error_reply(&error))?;
+    Ok(Instant::now() + limits::TIMEOUT_MAX)
+}
+
 /// Empties one database, or else all, and returns how many keys it has deleted. It does not check permissions.
 pub(crate) async fn flush_keys(port: &RedisPortState, db: Option<Database>) -> Result<u64, Failure> {
-    let deadline = Instant::now() + limits::TIMEOUT_MAX;
+    let deadline = begin_long_write(port).await?;
     let why = match port.node.keys().delete_prefix(db, &Bytes::new(), deadline).await {
         Ok(done) if done.complete => return Ok(done.deleted),
         Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
