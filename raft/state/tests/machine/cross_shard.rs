@@ -460,14 +460,25 @@ fn a_key_that_changes_shards_keeps_its_times_whatever_their_clocks_say() {
     assert_eq!(replies[2], RedisReply::Integer(7_000), "right clocks change no deadline");
 }
 
+/// Whether `command` ends a miss lease on the key `a`.
+fn revokes(command: &str, release: ReleaseVersion) -> bool {
+    let mut cluster = Cluster { release, ..Cluster::new() };
+    cluster.commit("MISSLEASE a 5000");
+    cluster.commit(command);
+    cluster.commit("MISSLEASE a 5000")[0] != RedisReply::Integer(-5_000)
+}
+
+#[test]
+fn an_update_that_misses_its_key_revokes_a_miss_lease_since_release_0_6() {
+    for command in ["SET a new XX", "SET a new IFEQ old", "MC.SET a new XX", "MC.APPEND a more", "MC.INCR a"] {
+        assert!(revokes(command, ReleaseVersion::V0_6), "{command}");
+        assert!(!revokes(command, ReleaseVersion::V0_5), "{command}");
+    }
+    assert!(!revokes("MC.SET a late CAS 999999", ReleaseVersion::V0_6), "an earlier holder harms no later one");
+}
+
 #[test]
 fn a_deadline_that_has_passed_revokes_a_miss_lease_since_release_0_5() {
-    let revokes = |command: &str, release: ReleaseVersion| {
-        let mut cluster = Cluster { release, ..Cluster::new() };
-        cluster.commit("MISSLEASE a 5000");
-        cluster.commit(command);
-        cluster.commit("MISSLEASE a 5000")[0] != RedisReply::Integer(-5_000)
-    };
     for command in ["EXPIRE a 0", "PEXPIREAT a 1", "GETEX a PXAT 1", "MC.TOUCH a EXAT 1", "MC.GAT a EXAT 1"] {
         assert!(revokes(command, ReleaseVersion::V0_5), "{command}");
         assert!(!revokes(command, ReleaseVersion::V0_4), "{command}");
