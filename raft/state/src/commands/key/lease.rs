@@ -49,3 +49,11 @@ pub(crate) fn revoke_lease_if_past(edit: &mut KeyspaceWriteView<'_>, key: &Key, 
         edit.remove(key);
     }
 }
+
+/// Revokes the lease on a key that an update, such as `SET XX`, has not found. The update's sender has newer data than
+/// the lease's holder may have fetched.
+pub(crate) fn revoke_lease_for_missed_update(edit: &mut KeyspaceWriteView<'_>, key: &Key) {
+    if ReleaseVersion::V0_6 <= edit.release() && edit.miss_lease(key).is_some() {
+        edit.remove(key);
+    }
+}

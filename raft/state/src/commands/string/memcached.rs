@@ -18,7 +18,7 @@ use steadfast_codec::{ByteSource, Encode, limits};
 use super::{put_keeping_flags, write_at};
 use crate::commands::args::{ExpiryTime, NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
-use crate::commands::key::lease::revoke_lease_if_past;
+use crate::commands::key::lease::{revoke_lease_for_missed_update, revoke_lease_if_past};
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -281,6 +281,7 @@ fn store(edit: &mut KeyspaceWriteView<'_>, key: &Key, value: Value, options: &Op
     let mut metadata = ValueMetadata { flags: options.flags, ..ValueMetadata::default() };
     let mut deadline = options.deadline(edit.now(), edit.default_deadline(key));
     if options.must_exist.is_some_and(|wanted| wanted != edit.get(key).is_some()) {
+        revoke_lease_for_missed_update(edit, key);
         return ItemOutcome::NotStored;
     }
     if let Some(cas) = options.cas {
@@ -302,7 +303,11 @@ fn store(edit: &mut KeyspaceWriteView<'_>, key: &Key, value: Value, options: &Op
 
 fn append(edit: &mut KeyspaceWriteView<'_>, key: &Key, more: Value, options: &Options) -> Result<ItemOutcome, Failure> {
     let Some(string) = edit.get_string(key)? else {
-        return Ok(if options.creates { store(edit, key, more, options) } else { ItemOutcome::NotStored });
+        if options.creates {
+            return Ok(store(edit, key, more, options));
+        }
+        revoke_lease_for_missed_update(edit, key);
+        return Ok(ItemOutcome::NotStored);
     };
     let (old, more, deadline) = (string.value_bytes(), more.as_bytes(), string.deadline());
     if options.conflicts_with(string.revision()) {
@@ -341,7 +346,10 @@ fn increment(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> 
     let now = edit.now();
     let (sum, flags, deadline) = match edit.get_string(key)? {
         None if options.creates => (options.initial, 0, options.deadline(now, None)),
-        None => return Ok(ItemOutcome::NotFound),
+        None => {
+            revoke_lease_for_missed_update(edit, key);
+            return Ok(ItemOutcome::NotFound);
+        }
         Some(string) if options.conflicts_with(string.revision()) => return Ok(ItemOutcome::Exists),
         Some(string) => {
             let Some(number) = parse_counter(string.value_bytes()) else { return Ok(ItemOutcome::NotNumeric) };

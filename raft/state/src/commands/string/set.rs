@@ -5,6 +5,7 @@ use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Value};
 use super::delex::ValueCondition;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
+use crate::commands::key::lease::revoke_lease_for_missed_update;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit, WriteCommandResult};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -208,6 +209,9 @@ fn parse_set(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
             None => options.allows_existence(edit, &key),
         };
         if !is_allowed {
+            if options.must_exist != Some(false) {
+                revoke_lease_for_missed_update(edit, &key);
+            }
             return Ok(if options.returns_old { returned } else { RedisReply::Nil });
         }
         edit.put_and_report_if_existed(&key, &value, options.deadline(edit, &key));
