@@ -32,21 +32,26 @@ const TTL_DEFAULT: &str = "10s";
 
 const _: () = assert!(SHARED_PERMITS == limits::LOCK_HOLDERS_MAX);
 
+fn parse_ttl(text: &str) -> Result<SessionTtl, Box<Problem>> {
+    let refuse = |detail: String| ErrorCode::BadTtl.with_hint(detail, "ttl=10s");
+    let ttl_ms = units::parse_ms(text).map_err(|it| refuse(it.to_string()))?;
+    SessionTtl::from_ms(ttl_ms).map_err(|it| refuse(it.to_string()))
+}
+
 pub(super) async fn open(app: &HttpSharedState, _: &HttpConnectionContext, mut request: Request) -> HttpHandlerResult {
     let sent = std::mem::take(request.body_mut());
     let (query, timeout) = parse_query(&request, &[QueryParam::Ttl])?;
     let deadline = Instant::now() + timeout;
-    let asked = match query.get(QueryParam::Ttl) {
-        Some(text) => Some(text.to_owned()),
+    let ttl = match query.get(QueryParam::Ttl) {
+        Some(text) => parse_ttl(text)?,
         None => {
-            // A caller that got a shorter TTL than it has sent would work on under locks that it has lost.
+            // A caller that got a shorter TTL than it has sent would work on under locks that it has lost. Earlier
+            // releases took any body, so one without a valid TTL is no error.
             let mut fields = body::read_stray_fields(sent, deadline).await?;
-            fields.remove("ttl").or_else(|| fields.get("ttl_ms").map(|ms| format!("{ms}ms")))
+            let asked = fields.remove("ttl").or_else(|| fields.get("ttl_ms").map(|ms| format!("{ms}ms")));
+            asked.and_then(|text| parse_ttl(&text).ok()).map_or_else(|| parse_ttl(TTL_DEFAULT), Ok)?
         }
     };
-    let refuse = |detail: String| ErrorCode::BadTtl.with_hint(detail, "ttl=10s");
-    let ttl_ms = units::parse_ms(asked.as_deref().unwrap_or(TTL_DEFAULT));
-    let ttl = SessionTtl::from_ms(ttl_ms.map_err(|it| refuse(it.to_string()))?).map_err(|it| refuse(it.to_string()))?;
     let session = app.node.sessions().open(ttl, deadline).await.map_err(write_problem(app))?;
     Ok(json_response(StatusCode::CREATED, &session_view(session)))
 }

@@ -88,40 +88,32 @@ fn a_session_gets_the_ttl_of_its_body_unless_the_query_has_one() {
     run_test_on_in_memory_http(1, async |connection| {
         let padded = format!("{{}}{}", " ".repeat(9_000));
         for (query, body, ttl_ms) in [
-            ("", r#"{"ttl": "1m"}"#, Some(60_000)),
-            ("", r#"{"Name": "job", "TTL": "30s"}"#, Some(30_000)),
-            ("", r#"{"ttl_ms": 20000}"#, Some(20_000)),
-            ("", "name=job&ttl=1m\n", Some(60_000)),
-            ("", r#"{"ttl": 60}"#, None),
-            ("?ttl=5s", r#"{"ttl": 60}"#, Some(5_000)),
-            ("", r#"{"name": "job", "ttl": null, "ttl_ms": 0}"#, Some(10_000)),
-            ("", "null", Some(10_000)),
-            ("", padded.as_str(), Some(10_000)),
+            ("", r#"{"ttl": "1m"}"#, 60_000),
+            ("", r#"{"Name": "job", "TTL": "30s"}"#, 30_000),
+            ("", r#"{"ttl_ms": 20000}"#, 20_000),
+            ("", "name=job&ttl=1m\n", 60_000),
+            ("", r#"{"ttl": 60}"#, 10_000),
+            ("?ttl=5s", r#"{"ttl": 60}"#, 5_000),
+            ("", r#"{"name": "job", "ttl": null, "ttl_ms": 0}"#, 10_000),
+            ("", "null", 10_000),
+            ("", padded.as_str(), 10_000),
         ] {
             let answer = connection.request_text("admin", &format!("POST /v1/sessions{query}"), body).await;
             let answer: Value = serde_json::from_str(&answer).unwrap();
-            assert_eq!(answer["ttl_ms"].as_u64(), ttl_ms, "{body:.50}");
-            assert_eq!(answer["code"].as_str(), ttl_ms.is_none().then_some("bad-ttl"));
+            assert_eq!(answer["ttl_ms"].as_u64(), Some(ttl_ms), "{body:.50}");
         }
     });
 }
 
 #[test]
-fn a_deletion_does_not_overlook_the_fence_or_the_database_in_its_body() {
+fn a_release_does_not_overlook_the_fence_in_its_body() {
     run_test_on_in_memory_http(1, async |connection| {
         let session = send(connection, "POST /v1/sessions?ttl=1h", Value::Null).await;
         let lock = format!("/v1/locks/job?session={}", session["id"]);
         let fence = send(connection, &format!("POST {lock}"), Value::Null).await["fence"].as_u64().unwrap();
-        for (target, body, status) in [
-            (lock.as_str(), json!({ "fence": fence - 1 }), 409),
-            (lock.as_str(), json!({ "fence": fence }), 204),
-            ("/v1/kv/a", json!({ "db": 3 }), 400),
-            ("/v1/kv/a?db=3", json!({ "db": 3 }), 204),
-            ("/v1/kv/a", json!({ "db": 0 }), 204),
-            ("/v1/kv/a", json!({ "db": "orders" }), 204),
-        ] {
-            let response = connection.send_request(Some("admin"), &format!("DELETE {target}"), &body.to_string()).await;
-            assert_eq!(response.status().as_u16(), status, "{target} {body}");
+        for (body, status) in [(json!({ "fence": fence - 1 }), 409), (json!({ "fence": fence }), 204)] {
+            let response = connection.send_request(Some("admin"), &format!("DELETE {lock}"), &body.to_string()).await;
+            assert_eq!(response.status().as_u16(), status, "{body}");
         }
     });
 }

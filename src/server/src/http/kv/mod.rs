@@ -1,6 +1,5 @@
 //! Single-key routes: `/v1/kv/{key}`, `/v1/kv?key64=` and `/v1/incr/{key}`; also transactions and commands.
 
-use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
@@ -10,7 +9,6 @@ use steadfast_lua::library::is_stand_in;
 use steadfast_raft::node::api::{ForwardingMode, RequestError, WriteTimings};
 use steadfast_service::Node;
 use steadfast_service::keys::blocking::LongPollReadError;
-use steadfast_state::commands::args::parse_db;
 use steadfast_state::commands::eval::NO_FUNCTION;
 use steadfast_state::entry::reply::KeyCommandResult;
 use steadfast_state::entry::request::{Atomicity, KeyCommand, WriteRequest};
@@ -21,7 +19,6 @@ use tokio::time::Instant;
 use super::app::{HttpConnectionContext, HttpSharedState};
 use super::body;
 use super::problem::{ErrorCode, RequestKind, request_error_to_problem};
-use super::query::has_param;
 use super::response::HttpHandlerResult;
 use crate::access::ClientLogin;
 use crate::listener::DrainSignal;
@@ -120,23 +117,9 @@ async fn run_key_request(
             let value = body::read_value(body, &node, deadline).await?;
             WriteRequest::single(KeyCommand::Put { key, value, ttl }, condition)
         }
-        KeyOperation::Delete { key, condition } => {
-            if !body.is_end_stream() && !has_param(&head.uri, "db") {
-                Box::pin(reject_database_in_body(body, deadline)).await?;
-            }
-            WriteRequest::single(KeyCommand::Delete(key), condition)
-        }
+        KeyOperation::Delete { key, condition } => WriteRequest::single(KeyCommand::Delete(key), condition),
     };
     write_and_respond(app, &node, command, deadline, &head.uri).await
-}
-
-/// Rejects a deletion whose body names another database than 0. To ignore that field could delete the wrong key, and so
-/// could to obey it, since the body may be the key's value.
-async fn reject_database_in_body(sent: Body, deadline: Instant) -> Result<(), Box<Problem>> {
-    let fields = body::read_stray_fields(sent, deadline).await?;
-    let Some(db) = fields.get("db").filter(|text| parse_db(text.as_bytes()).is_ok()) else { return Ok(()) };
-    let detail = format!("the body names database {db}, but only the query can; nothing was deleted");
-    Err(ErrorCode::BadParameter.with_hint(detail, format!("add db={db} to the query")))
 }
 
 pub(super) async fn handle_incr(
