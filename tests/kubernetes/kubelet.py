@@ -1,8 +1,9 @@
-"""Stands in for the scheduler, the kubelet and DNS: runs each pod as a process with a network namespace and a root of
+"""Stands in for the scheduler, the kubelet and DNS: runs each pod as a process with a network, PIDs and a root of
 its own, as its spec says. It knows only what the chart uses, and applies no resource limits."""
 
 import base64
 import contextlib
+import ctypes
 import itertools
 import os
 import re
@@ -14,6 +15,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -23,11 +25,29 @@ API = "/api/v1/namespaces/default"
 DOCKERFILE = Path(__file__).resolve().parents[2] / "deploy/Dockerfile"
 IMAGE_VARIABLES = dict(word.split("=") for line in re.findall(r"(?m)^ENV (.*)", DOCKERFILE.read_text()) for word in line.split())
 HOSTS_BYTES = 4096
-STOP_TIMEOUT_S = 20
+CLONE_NEWPID = 0x20000000
+LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 def shell(script: str) -> None:
     subprocess.run(["sh", "-ec", script], check=True)
+
+
+def start_process(command: list[str], output: Path, first: subprocess.Popen[bytes] | None) -> subprocess.Popen[bytes]:
+    """Starts it in the PID namespace of `first`, or as PID 1 of a new one. The command `nsenter` would pass on no signal."""
+    def start() -> subprocess.Popen[bytes]:
+        if first:
+            with open(f"/proc/{first.pid}/ns/pid") as namespace:
+                code = LIBC.setns(namespace.fileno(), CLONE_NEWPID)
+        else:
+            code = LIBC.unshare(CLONE_NEWPID)
+        assert code == 0, os.strerror(ctypes.get_errno())
+        with open(output, "a") as log:
+            return subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
+
+    # All later children of the thread would be in that namespace too.
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(start).result()
 
 
 def answers(address: str, path: str) -> bool:
@@ -47,6 +67,9 @@ class Pod:
         self.root, self.log = (self.plane.folder / f"pod-{number}-{self.name}{suffix}" for suffix in ("", ".log"))
         self.is_ready, self.restarts, self.deleted = False, 0, threading.Event()
         self.process: subprocess.Popen[bytes] | None = None
+        # PID 1 of a pod whose containers share their processes.
+        self.pause: subprocess.Popen[bytes] | None = None
+        self.is_frozen = False
         self.grace_s = self.spec["terminationGracePeriodSeconds"]
         # A shell script that lacks only the command which it is to run in the container.
         self.entrance = ""
@@ -96,21 +119,25 @@ class Pod:
 
     def start(self, mounts: dict[str, Path]) -> None:
         variables, security = self.variables() | {"PATH": "/image:/usr/bin"}, self.spec["securityContext"]
-        mounts = {name: Path(name) for name in ("/usr", "/lib", "/lib64", "/proc", "/dev", "/etc/ssl") if Path(name).exists()} | mounts
+        mounts = {name: Path(name) for name in ("/usr", "/lib", "/lib64", "/sbin", "/dev", "/etc/ssl") if Path(name).exists()} | mounts
         mounts["/image"] = self.kubelet.images[self.container["image"]]
         script = [f"mkdir -p {self.root}{at}; mount --rbind {source} {self.root}{at}" for at, source in mounts.items()]
         script += [f"touch {self.root}/etc/hosts; mount --bind {self.kubelet.hosts} {self.root}/etc/hosts",
-                   f"echo multi on >{self.root}/etc/host.conf"]
+                   f"echo multi on >{self.root}/etc/host.conf", f"mkdir -p {self.root}/proc; mount -t proc proc {self.root}/proc"]
         words = ["env", "-i", *(f"{name}={value}" for name, value in variables.items()), shutil.which("chroot") or "chroot",
                  f"--userspec={security['runAsUser']}:{security['runAsGroup']}", str(self.root)]
         self.entrance = "\n".join([*script, f"exec {shlex.join(words)}"])
         command = self.container.get("command", ["steadfast"]) + self.container.get("args", ["start"])
-        self.process = self.spawn([expand(word, variables) for word in command], self.log)
+        self.process = self.spawn([expand(word, variables) for word in command], self.log, self.pause)
 
-    def spawn(self, words: list[str], output: Path) -> subprocess.Popen[bytes]:
+    def spawn(self, words: list[str], output: Path, first: subprocess.Popen[bytes] | None) -> subprocess.Popen[bytes]:
         command = ["ip", "netns", "exec", f"pod{self.number}", "sh", "-ec", f"{self.entrance} {shlex.join(words)}"]
-        with open(output, "a") as log:
-            return subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
+        return start_process(command, output, first)
+
+    def freeze(self) -> None:
+        assert self.process
+        self.is_frozen = True
+        self.process.send_signal(signal.SIGSTOP)
 
     def report(self, phase: str) -> None:
         conditions = [{"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": time.strftime("%FT%TZ", time.gmtime())}]
@@ -136,10 +163,15 @@ class Pod:
                     mounts = {it["mountPath"]: self.volume(it["name"]) for it in self.container["volumeMounts"]}
         if mounts is not None and self.bind():
             self.create_network()
+            if self.spec.get("shareProcessNamespace"):
+                self.pause = start_process(["sleep", "infinity"], self.log, None)
             self.start(mounts)
             self.report("Running")
             self.supervise(mounts)
             self.deleted.wait()
+            if self.pause:
+                self.pause.kill()
+                self.pause.wait()
             shell(f"ip link delete pod{self.number}; ip netns delete pod{self.number}")
         with contextlib.suppress(urllib.error.HTTPError):
             self.plane.call("DELETE", f"{API}/pods/{self.name}", {"gracePeriodSeconds": 0, "preconditions": {"uid": self.metadata["uid"]}})
@@ -159,15 +191,24 @@ class Pod:
                 self.is_ready = not self.is_ready
                 self.report("Running")
         self.is_ready = False
+        self.stop()
+
+    def stop(self) -> None:
+        """As with a real kubelet, no probe ends a pod that has been deleted: only its grace period does."""
         assert self.process
-        if hook := self.container.get("lifecycle", {}).get("preStop"):
-            running = self.spawn(hook["exec"]["command"], self.log.with_suffix(".hook"))
+        if (hook := self.container.get("lifecycle", {}).get("preStop")) and self.process.poll() is None:
+            running = self.spawn(hook["exec"]["command"], self.log.with_suffix(".hook"), self.pause or self.process)
             try:
                 assert running.wait(self.grace_s) == 0, f"the hook of {self.name} has failed"
             except subprocess.TimeoutExpired:
                 os.killpg(running.pid, signal.SIGKILL)
+                running.wait()
         self.process.terminate()
-        self.process.wait(min(self.grace_s, STOP_TIMEOUT_S))
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.process.wait(self.grace_s)
+        self.process.kill()
+        was_killed = self.process.wait() == -signal.SIGKILL
+        assert not was_killed or self.is_frozen or "subdomain" not in self.spec, f"the node of {self.name} has not stopped by itself"
 
 
 def expand(text: str, variables: dict[str, str]) -> str:

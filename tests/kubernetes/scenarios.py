@@ -295,6 +295,33 @@ def restart_beside_an_outage(it: Deployment) -> None:
     stop_all("helm uninstall steadfast")
 
 
+def frozen_pods(it: Deployment) -> None:
+    def await_end(pod: Pod) -> None:
+        began = time.monotonic()
+        await_condition(f"the frozen {pod.name} to end", lambda: pod not in it.kubelet.nodes().values(), 90)
+        print(f"{pod.name}: ended after {time.monotonic() - began:.0f} s", flush=True)
+
+    it.helm()
+    nodes = it.await_cluster("installed", 3)
+    with it.load():
+        pod = it.kubelet.nodes()["steadfast-1"]
+        pod.freeze()
+        it.run("kubectl delete pod --wait=false steadfast-1")
+        await_end(pod)
+        assert it.await_cluster("replaced the frozen pod", 3) == nodes
+    it.hold_down(0)
+    pod = it.kubelet.nodes()["steadfast-2"]
+    it.run("kubectl delete pod --wait=false steadfast-2")
+    # Longer than a node gets once it may stop.
+    time.sleep(30)
+    assert pod in it.kubelet.nodes().values(), "a pod that the majority needs has stopped"
+    pod.freeze()
+    await_end(pod)
+    it.kubelet.held = set()
+    assert it.await_cluster("replaced the pod that froze while it waited", 3) == nodes
+    it.check_keys()
+
+
 def several_survivors(it: Deployment) -> None:
     it.helm("replicas=5 shards=6")
     it.await_cluster("installed", 5)
