@@ -78,7 +78,7 @@ metadata:
   name: steadfast
   labels: {"app":"steadfast","app.kubernetes.io/instance":"steadfast","app.kubernetes.io/name":"steadfast"}
   annotations:
-    checksum/pod-template: "10ba494608226f703a5366156eb1ba4e56cd83e3a9f5718ea9119965aa60bc7a"
+    checksum/pod-template: "933f9bfd299556e49fea406435e4fb0df2c973817f3f6acaf089876ca73ffa39"
 spec:
   serviceName: steadfast-nodes
   replicas: 3
@@ -103,7 +103,9 @@ spec:
       volumes:
         - name: token
           secret: { secretName: "steadfast", defaultMode: 288 }
-      # The longest wait in the preStop hook. A node itself stops within seconds.
+      # The preStop hook could not kill a node that is PID 1.
+      shareProcessNamespace: true
+      # The longest wait in that hook. A node itself stops within seconds.
       terminationGracePeriodSeconds: 604800
       affinity:
         podAntiAffinity:
@@ -179,6 +181,7 @@ spec:
                   - sh
                   - -c
                   - |
+                    node=$(pidof steadfast)
                     # The service keeps routing to a terminating pod for a moment.
                     sleep 3
                     # If no ready pod is meant to stay, the whole cluster is stopping. An image has getent or BusyBox.
@@ -190,6 +193,8 @@ spec:
                     if some_pod_stays; then
                       while is_needed && { some_pod_stays || { sleep 5; some_pod_stays; }; }; do :; done
                     fi
+                    # SIGTERM follows. If the node hangs, Kubernetes would wait out the grace period, and no longer probes it.
+                    { sleep 20; kill -KILL $node; } </dev/null >/dev/null 2>&1 &
           resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"500m","memory":"1Gi"}}
   volumeClaimTemplates:
     - metadata:

@@ -26,7 +26,9 @@ spec:
     {{- range .Values.extraVolumes }}
     - {{ toJson . }}
     {{- end }}
-  # The longest wait in the preStop hook. A node itself stops within seconds.
+  # The preStop hook could not kill a node that is PID 1.
+  shareProcessNamespace: true
+  # The longest wait in that hook. A node itself stops within seconds.
   terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 604800 | int64 }}
   {{- with include "steadfast.serviceAccount" $ }}
   {{- include "steadfast.runAs" . | nindent 2 }}
@@ -82,6 +84,7 @@ spec:
               - sh
               - -c
               - |
+                node=$(pidof steadfast)
                 # The service keeps routing to a terminating pod for a moment.
                 sleep 3
                 # If no ready pod is meant to stay, the whole cluster is stopping. An image has getent or BusyBox.
@@ -93,6 +96,8 @@ spec:
                 if some_pod_stays; then
                   while is_needed && { some_pod_stays || { sleep 5; some_pod_stays; }; }; do :; done
                 fi
+                # SIGTERM follows. If the node hangs, Kubernetes would wait out the grace period, and no longer probes it.
+                { sleep 20; kill -KILL $node; } </dev/null >/dev/null 2>&1 &
       resources: {{ toJson .Values.resources }}
 {{- end }}
 
