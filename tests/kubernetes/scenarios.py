@@ -6,6 +6,7 @@ import itertools
 import json
 import random
 import re
+import shutil
 import socket
 import ssl
 import subprocess
@@ -180,6 +181,38 @@ def chart(it: Deployment) -> None:
     for wrong in "replicas=2", "replica=3", "backup.to=/backups", "tls.requireClientCerts=true":
         done = subprocess.run(["helm", "template", "cache", str(CHART), "--set", wrong], env=it.plane.environment, capture_output=True)
         assert done.returncode != 0, wrong
+
+
+def hook_with_busybox(it: Deployment) -> None:
+    """A release's image has no getent. A pod whose host has just failed still counts as ready, though it answers nothing."""
+    image = it.plane.folder / "busybox"
+    image.mkdir()
+    shutil.copy(shutil.which("busybox") or "/bin/busybox", image)
+    (image / "steadfast").write_text("#!/bin/sh\necho asked")
+    (image / "steadfast").chmod(0o755)
+    hook = rendering.node()["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
+    enter = f'mount --bind {image}/hosts /etc/hosts; exec env -i NAMESPACE=default PATH={image} busybox "$@"'
+    for name, asks in ("shop-ready", True), ("shop-nodes", False):
+        (image / "hosts").write_text(f"127.0.0.1 {name}.default.svc\n")
+        said = subprocess.check_output(["unshare", "--net", "--pid", "--fork", "--mount-proc", "sh", "-ec", enter, "hook", *hook], text=True)
+        assert ("asked" in said) == asks, f"with an address for {name}, the hook has said {said!r}"
+
+
+def missing_pods(it: Deployment) -> None:
+    """Prometheus has no target for a pod without an address, such as one that is pending."""
+    def case(ups: dict[int, int], expected: list[str]) -> dict[str, Any]:
+        labels = 'up{{job="shop",namespace="default",pod="shop-{0}",instance="10.0.0.{0}"}}'
+        firing = [{"labels": f'{{instance="{name}"}}', "value": 1} for name in expected]
+        return {"interval": "1m", "input_series": [{"series": labels.format(pod), "values": f"{up}x9"} for pod, up in ups.items()],
+                "promql_expr_test": [{"expr": 'sum by (instance) (ALERTS{alertname="NodeDown",alertstate="firing"})',
+                                      "eval_time": "5m", "exp_samples": firing}]}
+
+    rules = rendering.render(monitoring={"enabled": True})["PrometheusRule/shop"]["spec"]
+    cases = [case({0: 1, 1: 1, 2: 1}, []), case({0: 1, 1: 0, 2: 1}, ["10.0.0.1"]), case({0: 1, 2: 1}, ["shop-1"]),
+             case({}, ["shop-0", "shop-1", "shop-2"])]
+    (it.plane.folder / "rules.json").write_text(json.dumps(rules))
+    (it.plane.folder / "cases.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": cases}))
+    it.run("promtool test rules cases.json")
 
 
 def orders(it: Deployment) -> None:
