@@ -78,7 +78,7 @@ metadata:
   name: steadfast
   labels: {"app":"steadfast","app.kubernetes.io/instance":"steadfast","app.kubernetes.io/name":"steadfast"}
   annotations:
-    checksum/pod-template: "933f9bfd299556e49fea406435e4fb0df2c973817f3f6acaf089876ca73ffa39"
+    checksum/pod-template: "abdff5ca3f22917f50b39a09d05dab4297537513480ee7a0e6d48208237bb892"
 spec:
   serviceName: steadfast-nodes
   replicas: 3
@@ -186,7 +186,9 @@ spec:
                     sleep 3
                     # If no ready pod is meant to stay, the whole cluster is stopping. An image has getent or BusyBox.
                     ready=steadfast-ready.$NAMESPACE.svc
-                    some_pod_stays() { getent hosts "$ready" || busybox timeout 5 wget -q -O - "http://$ready:7301/livez"; }
+                    # Only the lookup counts: wget tries one pod, which may be the one that has just failed.
+                    try_ready_pod() { busybox timeout 5 wget -Y off -O /dev/null "http://$ready:7301/livez" 2>&1; }
+                    some_pod_stays() { getent hosts "$ready" || try_ready_pod | grep '^Connecting to'; }
                     # Only a no holds the node. An image of 0.5 lacks the command.
                     is_needed() { steadfast node may-stop --unless-broken --wait=20s "$STEADFAST_ADVERTISE_PEER"; test $? -eq 9; }
                     # One failed lookup does not end a wait that has begun.
