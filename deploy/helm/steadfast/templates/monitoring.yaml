@@ -42,6 +42,11 @@ spec:
         {{- range (first (.Files.Get "alerts.yaml" | fromYaml).groups).rules }}
         {{- if not (has .alert $.Values.monitoring.disabledAlerts) }}
         {{- $expr := regexReplaceAll `\b(up|(steadfast|process)_\w+)\b` (replace `{job="steadfast"}` "" .expr) (printf "${1}{%s}" $own) }}
+        {{- /* A pod without an address, such as a pending one, is no target of Prometheus, and so has no `up`. */}}
+        {{- range eq .alert "NodeDown" | ternary $.Values.replicas 0 | int | until }}
+        {{- $pod := printf "%s-%d" $name . }}
+        {{- $expr = printf `%s or label_replace(absent(up{%s,pod=%q}), "instance", %q, "", "")` $expr $own $pod $pod }}
+        {{- end }}
         - {{ set . "expr" (replace "}{" "," $expr) | toYaml | nindent 10 | trim }}
         {{- end }}
         {{- end }}
