@@ -404,6 +404,28 @@ fn script_memory_is_limited() {
     assert_eval("return 'and others run'", "and others run");
 }
 
+#[test]
+fn a_repeated_status_or_error_counts_while_the_reply_is_built() {
+    for field in ["ok", "err"] {
+        let text = format!("local t = {{{field} = ('x'):rep(2^20)}} return {{t, t, t, t, t}}");
+        assert_eval(&text, "ERR the answer of the script is too large");
+    }
+}
+
+/// Lua holds a string once, however often it is passed.
+#[test]
+fn copies_of_a_repeated_argument_count_as_the_memory_of_a_script() {
+    for call in ["redis.pcall('exists'", "redis.acl_check_cmd('exists'", "redis.log(0"] {
+        let text = format!("local s, t = ('x'):rep(2^20), {{}} for i = 1, 128 do t[i] = s end {call}, unpack(t))");
+        assert_eval(&text, "ERR not enough memory");
+    }
+    // It stops before it misses the last argument.
+    assert_eval(
+        "local s, t = ('x'):rep(2^20), {} for i = 1, 128 do t[i] = s end struct.pack(('s'):rep(129), unpack(t))",
+        "ERR not enough memory",
+    );
+}
+
 /// Lua's own functions are the reference.
 const SAME_AS_LUA: &str = "
     local s, p, by = ...
