@@ -234,6 +234,16 @@ impl ScriptRunState {
         Ok(())
     }
 
+    /// Aborts the script if the `bytes` copied from a call's arguments exceed what Lua holds by more than its memory
+    /// limit. Only a string that is passed many times can do that.
+    fn check_copies(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+        let excess_bytes = bytes.saturating_sub(self.limits.get().bytes_max);
+        if 0 < excess_bytes && lua.used_memory() < excess_bytes {
+            return Err(Error::MemoryError(NO_MEMORY.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Aborts a growing script if other work has taken the memory that was free when it began.
     fn check_growth(&self, used_bytes: usize) -> mlua::Result<()> {
         if self.granted_bytes.get() < used_bytes {
@@ -296,7 +306,7 @@ impl LuaInterpreter {
         let native = create_prelude_helpers_table(&lua, &running)?;
         native.set("cjson", json::create_cjson_library(&lua, &running)?)?;
         native.set("cmsgpack", msgpack::create_cmsgpack_library(&lua, &running)?)?;
-        native.set("struct", struct_pack::create_struct_library(&lua)?)?;
+        native.set("struct", struct_pack::create_struct_library(&lua, &running)?)?;
         native.set("bit", bits::create_bit_library(&lua)?)?;
         pattern::register_pattern_natives(&native, &lua, &running)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
@@ -488,7 +498,7 @@ fn create_redis_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<T
         let running = Rc::clone(running);
         let call = move |lua: &Lua, args: MultiValue| {
             running.check_limits(0)?;
-            let output = execute_redis_call(&running, &args);
+            let output = execute_redis_call(lua, &running, &args)?;
             let is_fatal = limit::as_limit_failure(&output).map(|why| running.set_limit_error(why.clone())).is_some();
             match output {
                 RedisReply::Failed(why) if raises || is_fatal => Err(Error::external(why)),
@@ -507,13 +517,14 @@ fn create_redis_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<T
     };
     redis.set("sha1hex", lua.create_function(sha1hex)?)?;
     let asked = Rc::clone(running);
-    let allows = move |_: &Lua, args: MultiValue| {
-        let args: Vec<_> = args.iter().filter_map(value::to_command_arg).collect();
+    let allows = move |lua: &Lua, args: MultiValue| {
+        let args = value::to_command_args(lua, &asked, &args)?;
         let is_permitted = asked.stage.borrow().is_permitted(&args).map_err(Error::external)?;
         Ok(is_permitted && asked.refusing_stage(&args).is_none())
     };
     redis.set("acl_check_cmd", lua.create_function(allows)?)?;
-    redis.set("log", lua.create_function(|_, args: MultiValue| redis_log(&args))?)?;
+    let logging = Rc::clone(running);
+    redis.set("log", lua.create_function(move |lua, args: MultiValue| redis_log(lua, &logging, &args))?)?;
     let running = Rc::clone(running);
     let setresp = move |_: &Lua, version: Value| match value::as_number(&version) {
         Some(version) if version == 2.0 || version == 3.0 => {
@@ -528,35 +539,35 @@ fn create_redis_table(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<T
     Ok(redis)
 }
 
-fn execute_redis_call(running: &ScriptRunState, args: &MultiValue) -> RedisReply {
-    let failed = |why| RedisReply::Failed(Failure::from(why));
-    let Some(args) = args.iter().map(value::to_command_arg).collect::<Option<Vec<_>>>() else {
+fn execute_redis_call(lua: &Lua, running: &ScriptRunState, values: &MultiValue) -> mlua::Result<RedisReply> {
+    let failed = |why| Ok(RedisReply::Failed(Failure::from(why)));
+    let mut args = value::to_command_args(lua, running, values)?;
+    if args.len() < values.len() {
         return failed("Lua redis lib command arguments must be strings or integers");
-    };
-    let mut args = args;
+    }
     if args.is_empty() {
         return failed("Please specify at least one argument for this redis lib call");
     }
     let refusing = running.refusing_stage(&args);
     let name = args.remove(0);
-    match refusing {
+    Ok(match refusing {
         Some(mut stage) => stage.redis_call(&name, args),
         None => running.stage.borrow_mut().redis_call(&name, args),
-    }
+    })
 }
 
 /// Writes a line into the node's log.
-fn redis_log(args: &MultiValue) -> mlua::Result<()> {
+fn redis_log(lua: &Lua, running: &ScriptRunState, values: &MultiValue) -> mlua::Result<()> {
     let refuse = |why| Err(Error::external(Failure::from(why)));
-    let mut args = args.iter();
+    let mut args = values.iter();
     let (Some(level), 1..) = (args.next(), args.len()) else {
         return refuse("redis.log() requires two arguments or more.");
     };
     let Some(level) = value::as_number(level) else {
         return refuse("First argument must be a number (log level).");
     };
-    let texts: Vec<_> = args.filter_map(value::to_arg_bytes).collect();
-    let text = texts.join(&b' ');
+    let words = value::to_command_args(lua, running, values)?;
+    let text: Vec<u8> = words[1..].join(&b' ');
     let text = text[..text.len().min(LOGGED_BYTES_MAX)].escape_ascii().to_string();
     match level {
         0.0..2.0 => tracing::debug!(text, "a script says"),

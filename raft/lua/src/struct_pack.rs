@@ -7,14 +7,17 @@
 //!   x    a padding byte                          l L  eight              f d  floating-point numbers
 //! ```
 
+use std::rc::Rc;
+
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use super::error_with_location;
 use super::value::to_command_arg;
+use super::{ScriptRunState, error_with_location};
 
-pub(super) fn create_struct_library(lua: &Lua) -> mlua::Result<Table> {
+pub(super) fn create_struct_library(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    library.set("pack", lua.create_function(struct_pack)?)?;
+    let running = Rc::clone(running);
+    library.set("pack", lua.create_function(move |lua, args: MultiValue| struct_pack(lua, &running, args))?)?;
     library.set("unpack", lua.create_function(struct_unpack)?)?;
     let size = |lua: &Lua, format: LuaString| {
         let mut bytes = 0;
@@ -125,11 +128,12 @@ fn parse_format(lua: &Lua, format: &LuaString) -> mlua::Result<Vec<LuaStructPack
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a number is cut to the size that is asked for")]
-fn struct_pack(lua: &Lua, mut args: MultiValue) -> mlua::Result<LuaString> {
+fn struct_pack(lua: &Lua, running: &ScriptRunState, mut args: MultiValue) -> mlua::Result<LuaString> {
     let bad = |what: &str| error_with_location(lua, &format!("bad argument to 'pack' ({what})"));
     let Some(Value::String(format)) = args.pop_front() else { return Err(bad("string expected")) };
     let mut out = Vec::new();
     for part in parse_format(lua, &format)? {
+        running.check_copies(lua, out.len())?;
         out.resize(out.len() + part.padding_at(out.len()), 0);
         if part.kind == LuaStructPackFieldKind::Padding {
             out.push(0);

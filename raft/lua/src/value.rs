@@ -1,7 +1,7 @@
 //! Conversion between replies and Lua values, as Redis documents it.
 
 use bytes::Bytes;
-use mlua::{Lua, LuaString, Table, Value};
+use mlua::{Lua, LuaString, MultiValue, Table, Value};
 use steadfast_codec::{Feature, limits};
 use steadfast_state::commands::number::{float_for_client, format_float};
 use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
@@ -125,10 +125,14 @@ impl LuaToRedisReplyConverter<'_> {
         let field = |name: &str| table.raw_get::<Value>(name).map_err(failed);
         let text = |text: &LuaString| text.to_string_lossy();
         if let Value::String(why) = field("err")? {
-            return Ok(RedisReply::Error(text(&why)));
+            let why = text(&why);
+            self.charge_bytes(why.len())?;
+            return Ok(RedisReply::Error(why));
         }
         if let Value::String(status) = field("ok")? {
-            return Ok(RedisReply::Status(text(&status).into()));
+            let status = text(&status);
+            self.charge_bytes(status.len())?;
+            return Ok(RedisReply::Status(status.into()));
         }
         if let Some(number) = as_number(&field("double")?) {
             return Ok(RedisReply::Number(format_float(number)));
@@ -194,6 +198,17 @@ pub(super) fn to_command_arg(value: &Value) -> Option<Bytes> {
         Value::Number(number) => Some(float_for_client(&format_float(*number)).into_owned().into()),
         _ => None,
     }
+}
+
+/// Converts the strings and numbers among `values` to command arguments, within the script's memory limit.
+pub(super) fn to_command_args(lua: &Lua, running: &ScriptRunState, values: &MultiValue) -> mlua::Result<Vec<Bytes>> {
+    let (mut args, mut bytes) = (Vec::with_capacity(values.len()), 0);
+    for arg in values.iter().filter_map(to_command_arg) {
+        bytes += arg.len();
+        running.check_copies(lua, bytes)?;
+        args.push(arg);
+    }
+    Ok(args)
 }
 
 /// Converts a Lua string or number to the bytes of an argument, for callers that do not keep them.
