@@ -20,6 +20,7 @@ use super::*;
 use crate::listener::ShutdownPhase;
 
 mod parsing;
+mod repeats;
 
 #[test]
 fn import_stops_at_items_that_do_not_fit_the_existing_key() {

@@ -1,0 +1,27 @@
+//! Tests of which requests may be sent again, and of which count as repeats.
+
+use super::*;
+
+#[test]
+fn a_request_that_has_added_items_to_an_earlier_collection_invites_no_repeat() {
+    crate::resp::tests::with_node(1, async |node| {
+        let (staged, in_place) = ("steadfast-import-part", ("accept", "*/*"));
+        for (first, second, lines) in
+            [((staged, "7; continued"), (staged, "7; continues; continued"), 2), (in_place, in_place, 3)]
+        {
+            send_import(&node, 2, first, &LINES_OF_EACH_KIND[3..4]).await;
+            let more = Ok::<_, std::io::Error>(Bytes::from(text_of(&LINES_OF_EACH_KIND[4..])));
+            let body = Body::from_stream(stream::iter([more]).chain(stream::pending()));
+            let phase = tokio::sync::watch::Sender::default();
+            let (draining, request) =
+                (DrainSignal::new(phase.subscribe(), None), import_request("first_line=3", second, body));
+            let import = Box::pin(run_import(&node, draining, ClientMemoryBudget::new(0), request));
+            let (ended, ()) = tokio::join!(import, async {
+                sleep(2 * WINDOW_TIME_MAX).await;
+                phase.send_replace(ShutdownPhase::Draining);
+            });
+            let failure = ended.unwrap_err();
+            assert_eq!((failure.problem.code.as_str(), failure.lines), ("import-stopped", lines));
+        }
+    });
+}
