@@ -52,6 +52,7 @@ mod store;
 mod tests;
 
 const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjson";
+const RESTART_COLLECTION: &str = "resume from the first line of the collection that this request continues";
 
 /// How long an import waits for more lines to fill a batch: a slow sender must not keep other imports waiting.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
@@ -117,6 +118,8 @@ struct ImportJob<'a> {
     /// A line that has ended a window. It begins the next.
     held_line: Option<Bytes>,
     staging_id: Option<u16>,
+    /// Whether it has sent further items of a collection. They count as no key, but a repeat would add them again.
+    has_sent_more_items: bool,
 }
 
 /// The collection that the previous line of an import was about, to which the next line may add items.
@@ -189,8 +192,17 @@ pub(super) async fn run_import(
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
     let staging_id = node.cluster_has(Feature::StagedImports).then_some(staging_id);
-    let mut import =
-        ImportJob { node, params, lines_read: before, keys_read: 0, done, last: None, held_line: None, staging_id };
+    let mut import = ImportJob {
+        node,
+        params,
+        lines_read: before,
+        keys_read: 0,
+        done,
+        last: None,
+        held_line: None,
+        staging_id,
+        has_sent_more_items: false,
+    };
     let lines = ImportLineReader::new(body, &budget).within(node.tuning().request_limits);
     let ended = if let RepeatGuard::Keyed(key) = &guard {
         Box::pin(sections::run_in_sections(&mut import, key, lines, draining)).await
@@ -198,7 +210,7 @@ pub(super) async fn run_import(
         Box::pin(import.run(lines, draining, guard.since())).await
     };
     if let Err(stop) = ended {
-        return Err(ImportFailure { problem: stop.into_problem(&import.done, &guard), lines: import.done.lines });
+        return Err(ImportFailure { problem: stop.into_problem(&import, &guard), lines: import.done.lines });
     }
     if import.lines_read == 0 {
         return Err(ImportFailure { problem: ErrorCode::BadManifest.with_detail("the body is empty"), lines: 0 });
@@ -446,6 +458,7 @@ impl<'a> ImportJob<'a> {
         if let Some(staged) = staged.clone().filter(|it| !may_go_on && !window.puts.contains_key(&it.key)) {
             window.continue_collection(staged, Vec::new(), window.last_line);
         }
+        self.has_sent_more_items |= window.puts.values().any(|line| line.more);
         let open_key = self.last.as_ref().filter(|_| may_go_on).map(|last| last.key.clone());
         let part_of = |line: &ImportWinningLineForKey| CollectionPart {
             earlier: match (line.more, &staged) {
@@ -527,10 +540,15 @@ impl ImportStop {
         Self { line, problem, last_in_doubt: None, hint: None, has_unanswered_write: false }
     }
 
-    fn into_problem(self, done: &ImportAnswer, guard: &RepeatGuard) -> Box<Problem> {
+    fn into_problem(self, job: &ImportJob<'_>, guard: &RepeatGuard) -> Box<Problem> {
         let Self { line, problem, last_in_doubt, hint, .. } = self;
-        let Some(upto) = last_in_doubt else { return add_import_progress(*problem, done, line) };
-        let next = done.lines + 1;
+        let next = job.done.lines + 1;
+        let is_within_collection = next == job.params.first_line && job.params.part.is_some_and(|part| part.continues);
+        let hint = hint.or_else(|| is_within_collection.then(|| RESTART_COLLECTION.to_owned()));
+        let Some(upto) = last_in_doubt else {
+            let problem = add_import_progress(*problem, &job.done, line);
+            return if job.has_sent_more_items { forbid_retry(*problem, next, hint) } else { problem };
+        };
         let named = if next == line { "it".to_owned() } else { format!("line {next}") };
         let detail = format!(
             "line {line}: {}; all lines before {named} are imported, some of {next} to {upto} may be, \
@@ -559,12 +577,19 @@ fn add_import_progress(problem: Problem, done: &ImportAnswer, failed_line: u64) 
     let detail = problem.detail.trim_start_matches(": ");
     let first = if line == failed_line { "it".to_owned() } else { format!("line {line}") };
     let detail = format!("line {failed_line}: {detail}; all lines before {first} are imported, and none from it on");
+    let problem = Problem { detail, ..problem };
+    if done.stored == 0 { Box::new(problem) } else { forbid_retry(problem, line, None) }
+}
+
+/// Replaces a problem after which programs send the request again by themselves. Unless `hint` says otherwise, the
+/// import is to be resumed at `line`.
+fn forbid_retry(problem: Problem, line: u64, hint: Option<String>) -> Box<Problem> {
     let is_for_good = problem.retry == Retry::Never && (400..500).contains(&problem.status);
-    if done.stored == 0 || (is_for_good && problem.status != 408) {
-        return Box::new(Problem { detail, ..problem });
+    if is_for_good && problem.status != 408 {
+        return Box::new(problem);
     }
-    let hint = format!("resume from line {line} with first_line={line}");
-    let stopped = ErrorCode::ImportStopped.with_hint(detail, hint);
+    let hint = hint.unwrap_or_else(|| format!("resume from line {line} with first_line={line}"));
+    let stopped = ErrorCode::ImportStopped.with_hint(problem.detail, hint);
     Box::new(Problem { outcome: problem.outcome, leader: problem.leader, ..*stopped })
 }
 
