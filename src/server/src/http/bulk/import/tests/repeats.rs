@@ -25,3 +25,14 @@ fn a_request_that_has_added_items_to_an_earlier_collection_invites_no_repeat() {
         }
     });
 }
+
+#[test]
+fn a_request_with_a_part_of_an_import_takes_no_idempotency_key() {
+    crate::resp::tests::with_node(1, async |node| {
+        send_import(&node, 2, ("steadfast-import-part", "7; continued"), &LINES_OF_EACH_KIND[3..4]).await;
+        let mut request = import_request("first_line=3", JOB, text_of(&LINES_OF_EACH_KIND[4..]).into());
+        request.headers_mut().insert("steadfast-import-part", HeaderValue::from_static("7; continues; continued"));
+        let code = try_request(&node, request).await.err().map(|failure| failure.problem.code);
+        assert_eq!(code.as_deref(), Some("bad-parameter"));
+    });
+}
