@@ -29,6 +29,12 @@ impl RepeatGuard {
         // Release 0.5 takes an import with any such header.
         let Ok(key) = parse_idempotency_key(headers, None) else { return Ok(Self::Unrecorded("bad-key")) };
         if let Some(key) = key {
+            // No note tells how many of a request's items are staged, so its repeat would add them again.
+            if headers.contains_key(header::IMPORT_PART) {
+                let detail = format!("an import with the header {} takes no idempotency key", header::IMPORT_PART);
+                let hint = "send all lines of a collection in one request, without that header";
+                return Err(ErrorCode::BadParameter.with_hint(detail, hint));
+            }
             // A guard relies on one write that replaces a key.
             let is_upgraded = node.cluster_has(Feature::StagedImports);
             return Ok(if is_upgraded { Self::Keyed(key) } else { Self::Unrecorded("upgrade") });

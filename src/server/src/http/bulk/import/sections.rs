@@ -89,9 +89,8 @@ pub(super) async fn run_in_sections(
 impl KeyedImport<'_, '_> {
     /// Reads the next section. If the body breaks off, none of it is stored, since a repeat would not find its note.
     async fn read_section(&mut self) -> Result<ImportSection, ImportStop> {
-        let ImportParams { db, first_line, if_absent, part, timeout, .. } = self.job.params;
-        let (before, part) = (self.job.done, part.unwrap_or_default());
-        let continued_id = (part.continues && before.lines + 1 == first_line).then_some(part.import_id);
+        let ImportParams { db, if_absent, timeout, .. } = self.job.params;
+        let before = self.job.done;
         let mut section = ImportSection { before, is_open: true, ..ImportSection::default() };
         loop {
             let filled = tokio::select! {
@@ -101,14 +100,14 @@ impl KeyedImport<'_, '_> {
             };
             filled?;
             let has_grown = before.lines + 1 < self.lines.first_line;
-            let count = self.lines.count_for_section(db, has_grown, continued_id.is_some()).await;
+            let count = self.lines.count_for_section(db, has_grown).await;
             let texts = &self.lines.texts[..count.unwrap_or(self.lines.texts.len())];
             section.hash = texts.iter().fold(section.hash, |hash, text| extend_hash(hash, text));
             section.slot = section.slot.or_else(|| texts.iter().find_map(|text| slot_of_line(text, db)));
             section.last_line = self.lines.first_line + texts.len() as u64 - 1;
             if count.is_some() {
-                section.is_open = self.lines.has_ended && part.is_continued;
-                let options = format!("{} {db} {if_absent} {continued_id:?} {}", before.lines, section.is_open);
+                section.is_open = false;
+                let options = format!("{} {db} {if_absent}", before.lines);
                 section.hash = extend_hash(section.hash, options.as_bytes());
                 return Ok(section);
             }
@@ -323,8 +322,8 @@ impl PendingImportLines {
 
     /// Returns how many of the lines the section takes. `None`: they are all of a staged collection that may go on.
     ///
-    /// Such a collection may have begun with earlier lines of the section, or with another request.
-    async fn count_for_section(&self, db: Database, has_grown: bool, continues_request: bool) -> Option<usize> {
+    /// Such a collection may have begun with earlier lines of the section.
+    async fn count_for_section(&self, db: Database, has_grown: bool) -> Option<usize> {
         let all = self.texts.len();
         if self.has_ended {
             return Some(all);
@@ -341,7 +340,7 @@ impl PendingImportLines {
                 Err(_) => return Some(all),
             }
         }
-        (!has_grown && !continues_request).then_some(all)
+        (!has_grown).then_some(all)
     }
 
     /// Adds lines to `window` until it is full, or has those up to `last_line`. Returns false in the latter case.

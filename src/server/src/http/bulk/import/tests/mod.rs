@@ -458,31 +458,6 @@ fn a_collection_that_is_larger_than_a_section_is_stored_once_and_whole() {
     });
 }
 
-#[test]
-fn a_collection_of_several_keyed_requests_is_stored_once_and_whole() {
-    crate::resp::tests::with_node(1, async |node| {
-        let send = async |first_line: u64, part: &'static str, lines: &[&str]| {
-            let mut request = import_request(&format!("first_line={first_line}"), JOB, text_of(lines).into());
-            request.headers_mut().insert("steadfast-import-part", HeaderValue::from_static(part));
-            try_request(&node, request).await.unwrap();
-        };
-        let (first, more) = (&LINES_OF_EACH_KIND[3..4], &LINES_OF_EACH_KIND[4..]);
-        let rest = spread(more, SECTION_LINES_MAX, more);
-        for length in [3, 4] {
-            send(2, "7; continued", first).await;
-            send(3, "7; continues", &rest[..]).await;
-            assert_replies(&node, &[("LLEN list", length), ("RPUSH list newer", length + 1)]).await;
-        }
-        // The first items are staged no longer, and are not needed.
-        send(3, "7; continues", &rest[..]).await;
-        assert_replies(&node, &[("LLEN list", 5)]).await;
-
-        send(2, "7; continued", first).await;
-        send(3, "7; continues", more).await;
-        assert_replies(&node, &[("LLEN list", 2)]).await;
-    });
-}
-
 /// Sends lines again, and returns the keys of which the response says that they are in doubt.
 async fn doubts_of_resent(node: &Node, revisions: &str, lines: &[&str]) -> serde_json::Value {
     let response = send_import(node, 2, ("steadfast-import-since", revisions), lines).await;
