@@ -36,3 +36,20 @@ fn a_request_with_a_part_of_an_import_takes_no_idempotency_key() {
         assert_eq!(code.as_deref(), Some("bad-parameter"));
     });
 }
+
+#[test]
+fn the_sections_after_a_corrected_one_are_stored_again() {
+    crate::resp::tests::with_node(1, async |node| {
+        let [one, two, last] = ["1", "22", "333"].map(|value| format!(r#"{{"key": "plain", "value": "{value}"}}"#));
+        let [wrong, corrected] =
+            [&one, &two].map(|first| spread(&[first.as_str()], SECTION_LINES_MAX, &[last.as_str()]));
+        for lines in [&wrong, &corrected] {
+            send_import(&node, 2, JOB, lines).await;
+            assert_replies(&node, &[("STRLEN plain", 3), ("DEL plain", 1)]).await;
+        }
+        send_import(&node, 2, JOB, &corrected).await;
+        let last_line = u64::try_from(SECTION_LINES_MAX).unwrap() + 3;
+        send_import(&node, last_line, JOB, &[last.as_str()]).await;
+        assert_replies(&node, &[("EXISTS plain", 0)]).await;
+    });
+}
