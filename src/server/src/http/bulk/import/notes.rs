@@ -34,6 +34,12 @@ pub(super) struct SectionProgress {
     pub(super) passed_over: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) in_flight: Option<LinesInFlight>,
+    /// A random number by which the next section's note names this one. 0: the section is the last.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) id: u32,
+    /// The `id` of the note before. 0: the section has begun its request, so it may follow any.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) previous_id: u32,
 }
 
 /// The window after [`SectionProgress::done_line`], whose keys may have been stored.
@@ -93,6 +99,16 @@ impl<'a> SectionNote<'a> {
         0 < self.version
     }
 
+    /// Puts the note behind the one with `previous_id`. What was noted behind another does not count: lines that have
+    /// been stored since may have overwritten its keys.
+    pub(super) fn place_after(&mut self, previous_id: u32, is_last: bool) {
+        let is_of_other_import = previous_id != 0 && ![0, previous_id].contains(&self.earlier.previous_id);
+        if is_of_other_import || !self.exists() {
+            let id = if is_last { 0 } else { u32::from_le_bytes(secret::random_bytes()).max(1) };
+            self.earlier = SectionProgress { id, previous_id, ..SectionProgress::default() };
+        }
+    }
+
     /// Notes that the lines after `done` and up to `last_line`, whose keys have these slots, are in flight until
     /// `deadline`. Returns false if another attempt has changed the note.
     pub(super) async fn claim(
@@ -121,6 +137,7 @@ impl<'a> SectionNote<'a> {
 
     /// Returns false if another attempt has changed the note.
     pub(super) async fn replace(&mut self, progress: SectionProgress, deadline: Instant) -> Result<bool, Box<Problem>> {
+        let progress = SectionProgress { id: self.earlier.id, previous_id: self.earlier.previous_id, ..progress };
         let text = serde_json::to_vec(&progress).expect("numbers become JSON");
         loop {
             match self.node.replace_note(&self.key, self.slot, (self.version, text.clone().into()), deadline).await {

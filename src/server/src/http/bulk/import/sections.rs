@@ -45,6 +45,8 @@ struct KeyedImport<'a, 'node> {
     reader: ImportLineReader,
     lines: PendingImportLines,
     draining: DrainSignal,
+    /// The id of the last section's note, or 0.
+    last_note_id: u32,
 }
 
 /// The lines that have arrived, and are not stored yet.
@@ -78,7 +80,7 @@ pub(super) async fn run_in_sections(
     draining: DrainSignal,
 ) -> Result<(), ImportStop> {
     let lines = PendingImportLines { texts: Vec::new(), first_line: job.params.first_line, has_ended: false };
-    let mut import = KeyedImport { job, key, reader: reader.reserving_by_need(), lines, draining };
+    let mut import = KeyedImport { job, key, reader: reader.reserving_by_need(), lines, draining, last_note_id: 0 };
     while !import.lines.has_ended || !import.lines.texts.is_empty() {
         let section = Box::pin(import.read_section()).await?;
         Box::pin(import.import_section(&section)).await?;
@@ -127,8 +129,12 @@ impl KeyedImport<'_, '_> {
         while began.elapsed() < timeout {
             let read = SectionNote::read(node, self.key.for_note(&section.hash.to_be_bytes()), slot, timeout).await;
             let mut note = read.map_err(|problem| at_start.stop(problem))?;
+            note.place_after(self.last_note_id, self.lines.has_ended);
             match Box::pin(self.store_missing_lines(section, &mut note)).await {
-                Ok(true) => return Ok(()),
+                Ok(true) => {
+                    self.last_note_id = note.earlier.id;
+                    return Ok(());
+                }
                 Ok(false) => self.job.clone_from(&at_start),
                 Err(stop) => return Err(self.stop_section(section, &mut note, stop).await),
             }
@@ -296,7 +302,7 @@ impl ImportSection {
             kept: done.kept - self.before.kept,
             expired: done.expired - self.before.expired,
             passed_over: done.passed_over,
-            in_flight: None,
+            ..SectionProgress::default()
         }
     }
 }
