@@ -61,3 +61,11 @@ async fn cluster_that_refuses_keys_gets_each_write_once_and_without() {
         assert_eq!(seen.lock()[1..], ["", ""]);
     }
 }
+
+#[tokio::test]
+async fn import_has_the_key_that_the_caller_chose() {
+    let node = spawn_mock_node(problem_response("400 x", "bad-line", "not_applied")).await;
+    let client = test_client(&[&node.endpoint]).with_idempotency_key("job");
+    client.import(Bytes::from_static(b"[]\n"), 1, false).await.expect_err("it is refused");
+    assert!(node.last_request().contains("idempotency-key: job\r\n"), "{}", node.last_request());
+}
