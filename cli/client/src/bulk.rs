@@ -88,7 +88,12 @@ impl Client {
     ///
     /// After an error for which [`ClientError::import_lines`] returns a line, all lines up to that line are imported.
     pub async fn import(&self, lines: Bytes, first_line: u64, if_absent: bool) -> Result<ImportAnswer, ClientError> {
-        self.send_import(import_target(first_line, if_absent), lines).await
+        let mut call = import_request(import_target(first_line, if_absent), lines);
+        // The client never repeats it by itself, because releases before 0.6 ignore the key.
+        if let Some(key) = &self.idempotency_key {
+            call = call.with_header(header::IDEMPOTENCY_KEY, key);
+        }
+        self.send(call).await?.parse_json(true)
     }
 
     /// Like [`Client::import`], for a request that may begin or end within a collection.
