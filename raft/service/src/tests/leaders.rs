@@ -15,6 +15,7 @@ use steadfast_sim::net::SimNetwork;
 use steadfast_sys::runtime;
 use tokio::time::timeout;
 
+use super::cross_shard::leader_of;
 use super::*;
 
 /// Runs `test` on a cluster whose nodes have known each other for long.
@@ -124,6 +125,47 @@ fn draining_node_hands_over_leadership_and_gets_none() {
         sleep(4 * limits::LEADER_STABLE_MIN).await;
         assert_ne!(known_leader(goes), Some(preferred), "it is nobody's preference");
     });
+}
+
+/// A transfer to it would fail after a pause of all writes, and the election would have its snapshot begin again.
+#[test]
+fn unfit_leader_hands_over_to_no_follower_that_is_far_behind() {
+    // A few entries can stand for a large snapshot.
+    for missed_writes in [1, 100] {
+        with_hosts(3, move |mut hosts, fabric| async move {
+            bootstrap_one_shard(&hosts).await;
+            sleep(PATIENCE).await;
+            let first = leader_of(&hosts, SHARD);
+            hosts.rotate_left(first);
+            hosts[0].run_change(&changes::MembershipChangeRequest::Drain { node: hosts[1].node.id() }).await;
+            let disk = hosts.pop().expect("there are three").crash().await;
+            sleep(PATIENCE).await;
+
+            // A log is kept back to the older of two snapshots.
+            let (leader, drained) = (&hosts[0], &hosts[1]);
+            let replica = leader.node.inner.replicas.get(SHARD).expect("it leads");
+            for _ in 0..2 {
+                for number in 0..missed_writes {
+                    leader.put(number).await.expect("a majority is left");
+                }
+                let requested = replica.request_snapshot().expect("none is queued");
+                requested.saved.await.expect("it runs").expect("it is saved");
+                sleep(Duration::from_secs(1)).await;
+            }
+            let last = (first + 2) % 3;
+            let behind = start_host_on_disk(&fabric, last, disk, &host_address(last)).await.expect("it starts again");
+            behind.machine.disk.set_snapshot_time(Duration::from_secs(600));
+            sleep(PATIENCE).await;
+
+            let term = replica.leadership().term;
+            leader.machine.disk.set_sync_latency(Duration::from_millis(1_200));
+            for number in 0..10 {
+                assert_eq!(drained.put(number).await.err(), None, "two nodes can store it");
+                assert_eq!(replica.leadership().term, term, "nobody could take over");
+            }
+            assert!(leader.node.status().why_not_ready().is_some(), "the leader was to be unfit");
+        });
+    }
 }
 
 #[test]

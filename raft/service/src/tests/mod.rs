@@ -162,6 +162,10 @@ impl SnapshotStore for FaultySnapshotStore {
         self.thread
     }
 
+    fn simulated_snapshot_time(&self) -> Duration {
+        self.plain.simulated_snapshot_time()
+    }
+
     fn remove_unpublished(&self) -> io::Result<()> {
         self.plain.remove_unpublished()
     }
