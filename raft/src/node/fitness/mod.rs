@@ -115,6 +115,10 @@ impl FitnessMonitor {
         self.has_slow_link.load(Ordering::Relaxed)
     }
 
+    pub(super) fn has_stalled_disk(&self) -> bool {
+        STALL_TIME <= self.own_vitals().lasting_disk_wait
+    }
+
     pub(super) fn note_full_log(&self) {
         *self.log_full_at.lock() = Some(Instant::now());
     }

@@ -277,7 +277,7 @@ impl LeaderBalancer {
             loop {
                 let mut given = BTreeMap::new();
                 let mut attempts = Vec::new();
-                let view = self.balancing_view();
+                let view = self.handover_view();
                 for shard in view.shards.iter().filter(|shard| shard.leader_view.is_some()) {
                     let Some(to) = policy::pick_successor(&view, shard, &given) else { continue };
                     given.insert(shard.shard, to);
@@ -296,6 +296,25 @@ impl LeaderBalancer {
                 }
             }
         })
+    }
+
+    /// Returns the view without the followers that are far behind. A transfer to one would pause the writes in vain,
+    /// and the election after it would have that follower's snapshot begin again.
+    fn handover_view(&self) -> LeaderBalancerInput {
+        let mut view = self.balancing_view();
+        // Such a node could not bring them up to date, and will not win that election.
+        if self.ctx.tasks.is_stopping() || self.fitness.has_stalled_disk() {
+            return view;
+        }
+        for shard in &mut view.shards {
+            let (Some(led), Some(replica)) = (&mut shard.leader_view, self.replicas.get(shard.shard)) else { continue };
+            for follower in replica.followers().unwrap_or_default() {
+                if follower.is_voter && replica.is_far_ahead_of(&follower) {
+                    led.followers.remove(&follower.replica.node());
+                }
+            }
+        }
+        view
     }
 
     /// Hands over a shard whose leader was elected here with a backlog, if a follower has applied the log already.

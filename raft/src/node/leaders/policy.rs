@@ -24,6 +24,7 @@
 //!   it meanwhile ([`crate::node::leaders`]).
 //! - A node transfers one shard at a time, because a decision is one shard; and none while it is
 //!   about to stop, cannot write, has a broken link or is not fit: then it gives away all it leads, by [`pick_successor`].
+//!   Only a node that stops, or whose disk has stalled, considers the followers whose logs are far behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

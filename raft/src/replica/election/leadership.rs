@@ -349,6 +349,12 @@ impl Shard {
         follower.is_caught_up() && self.inner.log.tail_bytes(follower.lag_entries) <= limits::TRANSFER_LAG_BYTES_MAX
     }
 
+    /// Whether the follower lacks more than it could fetch within a transfer, or entries that only a snapshot has.
+    pub(crate) fn is_far_ahead_of(&self, follower: &FollowerProgress) -> bool {
+        let purged_index = self.inner.log.state().purged.map(|position| position.index);
+        follower.matched_index < purged_index || !self.can_take_over_quickly(follower)
+    }
+
     /// Returns the replica of `node`, if it could be asked to lead, or `None` if it leads.
     fn validate_transfer_target(&self, node: NodeId) -> Result<Option<FollowerProgress>, LocalLeaderTransferError> {
         if self.halt_reason().is_some() {
