@@ -142,3 +142,53 @@ impl LastVersion {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use steadfast_codec::types::{ReleaseVersion, Slot, SlotMapEpoch};
+    use steadfast_state::commands::CommandSpec;
+    use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
+    use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
+
+    use super::*;
+
+    fn entry(ms: u64, command: LogCommand) -> TimestampedLogCommands {
+        TimestampedLogCommands { stamp: LogTime(ms), expired_max: 0, eviction: None, commands: vec![command] }
+    }
+
+    fn command(line: &str, release: ReleaseVersion) -> LogCommand {
+        let mut words = line.split(' ').map(|word| Bytes::from(word.to_owned()));
+        let (operation, _) = CommandSpec::by_name(&words.next().expect("it has a name")).expect("it is listed");
+        let options = BatchExecutionContext {
+            release,
+            output_bytes_max: 1 << 20,
+            visits_max: 1_000,
+            value_bytes_max: 1 << 20,
+            ..Default::default()
+        };
+        LogCommand::Write(WriteRequest::batch(Vec::new(), vec![RedisCall::new(operation, words.collect())], options))
+    }
+
+    /// Or a later patch would meet another stream than the one that it was made for.
+    #[test]
+    fn a_change_stream_has_an_empty_read_that_is_recorded_without_an_event() {
+        for (release, expected_calls) in [(ReleaseVersion::V0_5, 0), (ReleaseVersion::V0_6, 1)] {
+            let mut state = ShardStateMachine::default();
+            let [first, last] = [0, Slot::COUNT - 1].map(|slot| Slot::new(slot).expect("it is a slot"));
+            state.apply(&entry(1, LogCommand::OwnSlots { slots: vec![first..=last], epoch: SlotMapEpoch(1) }));
+            for line in ["XGROUP CREATE s g 0 MKSTREAM", "XGROUP CREATECONSUMER s g c"] {
+                state.apply(&entry(1, command(line, release)));
+            }
+            let (mut written, bytes) = (WrittenKeys::new(&state, 0, 0), state.bytes());
+            let poll = entry(60_000, command("XREADGROUP GROUP g c STREAMS s >", release));
+            let changes = state.apply_entry(&poll, Some(written.since_revision)).changes;
+            assert!(changes.events.is_empty() && changes.keys.is_empty() && state.bytes() == bytes);
+            written.add(&changes, &state);
+            written.finish(&state);
+            let mut calls = 0;
+            written.for_each_call(&mut |_| calls += 1);
+            assert_eq!(calls, expected_calls, "{release:?}");
+        }
+    }
+}

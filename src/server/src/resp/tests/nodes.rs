@@ -330,45 +330,47 @@ fn idle_counts_the_empty_reads_and_claims_of_scripts() {
     });
 }
 
-// See Known faults: only the node of a consumer knows of its empty reads.
 #[test]
-#[should_panic(expected = "an empty read is overlooked")]
-fn known_fault_idle_overlooks_the_empty_reads_of_a_lost_node() {
-    with_nodes(3, 1, async |nodes| {
-        nodes.transfer_all(1).await;
-        nodes.ask(0, "XGROUP CREATE s g 0 MKSTREAM\r\nXGROUP CREATECONSUMER s g c").await;
-        sleep(Duration::from_secs(10)).await;
-        assert_eq!(nodes.ask(0, "XREADGROUP GROUP g c STREAMS s >").await, "*-1");
-        nodes.cut_off(0);
-        sleep(Duration::from_secs(3)).await;
-        assert!(consumer_idle_ms(&nodes, "XINFO CONSUMERS s g").await < 8_000, "an empty read is overlooked");
-    });
+fn idle_counts_the_empty_reads_of_a_lost_node() {
+    for options in ["", "BLOCK 100"] {
+        with_nodes(3, 1, async |nodes| {
+            nodes.transfer_all(1).await;
+            nodes.ask(0, "XGROUP CREATE s g 0 MKSTREAM\r\nXGROUP CREATECONSUMER s g c").await;
+            sleep(Duration::from_secs(11)).await;
+            assert_eq!(nodes.ask(0, &format!("XREADGROUP GROUP g c {options} STREAMS s >")).await, "*-1");
+            nodes.cut_off(0);
+            sleep(Duration::from_secs(3)).await;
+            assert!(consumer_idle_ms(&nodes, "XINFO CONSUMERS s g").await < 8_000, "an empty read is overlooked");
+        });
+    }
 }
 
-// See Known faults: a script sees only the replicated state.
 #[test]
-#[should_panic(expected = "an empty read is overlooked")]
-fn known_fault_idle_in_a_script_overlooks_empty_reads() {
+fn scripts_and_the_full_info_see_empty_reads_and_claims() {
     with_nodes(3, 1, async |nodes| {
-        nodes.ask(0, "XGROUP CREATE s g 0 MKSTREAM\r\nXGROUP CREATECONSUMER s g c").await;
-        sleep(Duration::from_secs(5)).await;
-        assert_eq!(nodes.ask(0, "XREADGROUP GROUP g c STREAMS s >").await, "*-1");
+        nodes.ask(0, "XADD s 1 f v\r\nXGROUP CREATE s g 0\r\nXREADGROUP GROUP g c STREAMS s >\r\nXACK s g 1").await;
         let script = "EVAL \"return redis.call('XINFO', 'CONSUMERS', KEYS[1], 'g')\" 1 s";
-        assert!(consumer_idle_ms(&nodes, script).await < 1_000, "an empty read is overlooked");
-    });
-}
-
-// See Known faults: only `XINFO CONSUMERS` asks the nodes for their empty reads.
-#[test]
-#[should_panic(expected = "an empty read is overlooked")]
-fn known_fault_the_full_info_of_a_stream_overlooks_empty_reads() {
-    with_nodes(3, 1, async |nodes| {
-        nodes.ask(0, "XGROUP CREATE s g 0 MKSTREAM\r\nXGROUP CREATECONSUMER s g c").await;
-        let before = nodes.ask(0, "XINFO STREAM s FULL").await;
-        assert!(before.contains("seen-time"), "{before}");
-        sleep(Duration::from_secs(5)).await;
-        assert_eq!(nodes.ask(0, "XREADGROUP GROUP g c STREAMS s >").await, "*-1");
-        assert_ne!(nodes.ask(0, "XINFO STREAM s FULL").await, before, "an empty read is overlooked");
+        let number = |info: &str, field: &str| -> u64 {
+            info.split_once(field).unwrap().1.split(' ').next().unwrap().parse().unwrap()
+        };
+        let first = nodes.ask(1, "XINFO STREAM s FULL").await;
+        let mut seen_at = number(&first, "seen-time :");
+        for poll in [
+            "XREADGROUP GROUP g c STREAMS s >",
+            "XREADGROUP GROUP g c BLOCK 100 STREAMS s >",
+            "XAUTOCLAIM s g c 0 0",
+            "XCLAIM s g c 0 1",
+            "EVAL \"redis.call(unpack(ARGV))\" 1 s XREADGROUP GROUP g c STREAMS s >",
+        ] {
+            sleep(Duration::from_secs(7)).await;
+            nodes.ask(0, poll).await;
+            let info = nodes.ask(1, script).await;
+            assert!(number(&info, "idle :") < 6_000 && 6_000 < number(&info, "inactive :"), "after {poll}: {info}");
+            let full = nodes.ask(1, "XINFO STREAM s FULL").await;
+            assert!(seen_at < number(&full, "seen-time :"), "after {poll}: {full}");
+            assert_eq!(number(&full, "active-time :"), number(&first, "active-time :"), "after {poll}");
+            seen_at = number(&full, "seen-time :");
+        }
     });
 }
 
