@@ -219,6 +219,8 @@ features! {
         PartialFlushes,
         /// A batch with scripts, or one that may borrow, says whether it is a pipeline, which its sender can divide.
         MarkedPipelines,
+        /// A stream records the reads and claims of its consumers that find nothing.
+        RecordedPolls,
     ],
 }
 

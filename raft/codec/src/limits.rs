@@ -198,6 +198,8 @@ pub const IMPORT_LINE_BYTES_MAX: usize = 8 << 20;
 pub const FREE_MEMORY_DIVISOR: u64 = 64;
 /// Log time and a wall clock that differ by no more count as one clock, so that exports and imports keep deadlines exact.
 pub const SAME_CLOCK_MS_MAX: u64 = 1_000;
+/// The unit in which a stream records for how long a consumer has read without getting an entry. Stored streams depend on it.
+pub const POLL_PERIOD_MS: u64 = 5_000;
 /// Most bytes of values that one transaction reads. It is written into each: replicas of different versions must agree
 /// on it.
 pub const TRANSACTION_READ_BYTES_MAX: u32 = 2 << 20;

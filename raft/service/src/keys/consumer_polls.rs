@@ -1,7 +1,8 @@
 //! The `idle` time of a stream's consumer, which a read or a claim resets even if it finds nothing.
 //!
-//! Such a read changes no key: if it did, each poll would cost a log entry, wake watchers and fail transactions. So each
-//! node remembers the reads of its own clients, and `XINFO CONSUMERS` asks all nodes.
+//! The stream records such reads only by [periods](limits::POLL_PERIOD_MS), or each poll of a script or a blocked client
+//! would cost a write. For the exact time, and while the cluster has nodes of release 0.5, each node also remembers the
+//! reads of its own clients, and `XINFO CONSUMERS` asks all nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use steadfast_codec::types::Database;
-use steadfast_codec::{Feature, LIST32, layout};
+use steadfast_codec::{Feature, LIST32, layout, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::elapsed_ms;
@@ -37,25 +38,37 @@ pub(crate) struct PollAges(Vec<(u64, u64)>);
 layout!(struct PollAges { 0: LIST32 });
 
 /// When consumers last read, by the hashes of group and name.
-type PollTimes = BTreeMap<(u64, u64), Instant>;
+type PollTimes = BTreeMap<(u64, u64), LastPoll>;
+
+#[derive(Clone, Copy, Debug)]
+struct LastPoll {
+    at: Instant,
+    /// When the last of those reads came that were due for the log.
+    logged_at: Instant,
+}
 
 /// The current generation of reads at this node, and the one before.
 #[derive(Debug, Default)]
 pub(crate) struct ConsumerPolls(Mutex<[PollTimes; 2]>);
 
 impl ConsumerPolls {
-    fn note(&self, group: u64, consumer: &[u8]) {
+    /// Notes a read, and returns whether it is due for the log.
+    fn note(&self, group: u64, consumer: &[u8]) -> bool {
         let [current, previous] = &mut *self.0.lock();
         if CONSUMERS_MIN <= current.len() {
             *previous = std::mem::take(current);
         }
-        current.insert((group, xxh3_64(consumer)), Instant::now());
+        let (id, at) = ((group, xxh3_64(consumer)), Instant::now());
+        let logged_at = current.get(&id).or_else(|| previous.get(&id)).map(|it| it.logged_at);
+        let recent = logged_at.filter(|since| elapsed_ms(*since) < limits::POLL_PERIOD_MS);
+        current.insert(id, LastPoll { at, logged_at: recent.unwrap_or(at) });
+        recent.is_none()
     }
 
     pub(crate) fn ages(&self, group: u64) -> PollAges {
         let generations = self.0.lock();
         let polls = generations.iter().flat_map(|polls| polls.range((group, 0)..=(group, u64::MAX)));
-        PollAges(polls.map(|((_, consumer), at)| (*consumer, elapsed_ms(*at))).collect())
+        PollAges(polls.map(|((_, consumer), poll)| (*consumer, elapsed_ms(poll.at))).collect())
     }
 }
 
@@ -100,15 +113,15 @@ impl KeysHandle<'_> {
         join_all(corrections).await;
     }
 
-    pub(super) fn note_poll(self, call: &RedisCall) {
-        let note = |args: &[Bytes]| {
-            if let [key, group, consumer, ..] = args {
-                self.inner.consumer_polls.note(group_hash(call.db, key, group), consumer);
-            }
+    /// Notes a call if it is a consumer's read or claim, and returns whether it is due for the log.
+    pub(super) fn note_poll(self, call: &RedisCall) -> bool {
+        let note = |args: &[Bytes]| match args {
+            [key, group, consumer, ..] => self.inner.consumer_polls.note(group_hash(call.db, key, group), consumer),
+            _ => false,
         };
         match call.name() {
             "XCLAIM" | "XAUTOCLAIM" => note(&call.args),
-            _ => call.consumer_probes().iter().for_each(|probe| note(&probe.args)),
+            _ => call.consumer_probes().iter().fold(false, |is_due, probe| is_due | note(&probe.args)),
         }
     }
 

@@ -42,7 +42,9 @@ impl KeysHandle<'_> {
             if let KeyCommandResult::Output(RedisReply::WithCalls(reply, report)) = result {
                 listener.count(report);
                 report.calls.iter().for_each(|call| listener.report(call, self.node.wall_ms()));
-                report.calls.iter().filter_map(ScriptCall::to_poll).for_each(|poll| self.note_poll(&poll));
+                for poll in report.calls.iter().filter_map(ScriptCall::to_poll) {
+                    self.note_poll(&poll);
+                }
                 *result = KeyCommandResult::Output(std::mem::replace(reply, RedisReply::Nil));
             }
         }

@@ -65,7 +65,7 @@ impl WrittenKeys {
     /// Notes the changes of the entry that has led to `state`.
     pub(super) fn add(&mut self, changes: &AppliedKeyChanges, state: &ShardStateMachine) {
         let with_events = changes.events.iter().map(|event| event.key.sort_key());
-        for sort_key in with_events.chain(changes.handed_over.iter().map(Key::sort_key)) {
+        for sort_key in with_events.chain(changes.changed_quietly.iter().map(Key::sort_key)) {
             let version = match state.stored(sort_key).filter(|it| !it.is_miss_lease()) {
                 Some(stored) if stored.as_unpacked().is_some() => LastVersion::Collection(sort_key.into()),
                 Some(stored) => LastVersion::Stored(stored.clone()),

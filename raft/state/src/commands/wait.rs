@@ -10,6 +10,7 @@ use steadfast_codec::types::Database;
 
 use super::CommandSpec;
 use super::args::parse_block_timeout;
+use super::stream::claim::XCLAIM;
 use super::stream::read::{XreadArgPositions, parse_block_ms};
 use crate::entry::call::RedisCall;
 
@@ -133,6 +134,16 @@ impl RedisCall {
         };
         let probe = |key| AwaitedKey::new(self.db, key, "XHASCONSUMER", &[key, group, consumer]).probe;
         self.args[places.keys].iter().map(probe).collect()
+    }
+
+    /// Returns, for each stream of an `XREADGROUP`, a call that resets its consumer's idle time and does nothing else:
+    /// the claim of an id that no entry can have.
+    pub fn empty_claims(&self) -> Vec<Self> {
+        let claim = |probe: Self| {
+            let args = probe.args.into_iter().chain(["0", "0-0"].map(Bytes::from)).collect();
+            Self::of(&XCLAIM, self.db, args)
+        };
+        self.consumer_probes().into_iter().map(claim).collect()
     }
 
     /// Returns the same call restricted to `key`, one of the awaited keys.

@@ -5,7 +5,7 @@
 //! 1. Events follow from the entry and the state alone, so all replicas number them alike. Positions of watches
 //!    rely on that: a release must not change the number or order of the events of an existing operation.
 //! 2. Every key that appears, changes or disappears has an event, unless the changes are marked as incomplete. A lease
-//!    is not a key, and has none.
+//!    is not a key, and has none. A new owner and a consumer's empty read have none either.
 
 use std::borrow::Cow;
 

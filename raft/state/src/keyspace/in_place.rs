@@ -5,9 +5,10 @@ use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
 
 use super::event::KeyEffect;
 use super::order::{DeadlineOrder, TreeOrder};
-use super::stored::{StoredKeyValue, StoredString};
+use super::stored::{CollectionDowncast, StoredKeyValue, StoredString};
 use super::usage::StoredTotals;
 use super::{Keyspace, KeyspaceWriteView};
+use crate::failure::Failure;
 
 /// A shorter string is stored anew when it changes, and so takes no room to grow.
 const IN_PLACE_BYTES_MIN: usize = 1 << 10;
@@ -83,6 +84,24 @@ impl KeyspaceWriteView<'_> {
             self.mark_changed(key);
             self.store_and_emit_event(key, stored);
         }
+    }
+
+    /// Changes a collection's statistics, and not its size. It keeps its revision and its owner, and has no event, so no
+    /// transaction fails and nobody is woken. The shard counts a mutation, so that a script or a commit logs it.
+    pub(crate) fn update_collection_quietly<T: CollectionDowncast>(
+        &mut self,
+        key: &Key,
+        update: impl FnOnce(&mut T),
+    ) -> Result<(), Failure> {
+        let Some((revision, owner)) = self.get(key).map(|it| (it.revision(), it.owner())) else { return Ok(()) };
+        self.changes.keep_earlier_version(|| self.keyspace.stored.get(key.sort_key()));
+        self.keyspace.update_collection_in_place(key, revision, owner, |collection: &mut T| {
+            update(collection);
+            Ok(())
+        })?;
+        (self.keyspace.applied, self.changed) = (self.revision_for_this_write(), true);
+        self.changes.changed_quietly.push(key.clone());
+        Ok(())
     }
 
     fn change_deadline(&mut self, key: &Key, deadline: Option<LogTime>, keeps_revision: bool) {

@@ -8,7 +8,8 @@
 //!    their deadline are absent at once, and removed a bounded number per entry.
 //! 2. `deadlines` holds one item for each stored key with a deadline, and no other.
 //! 3. `applied` counts the operations that changed a key, and since 0.3 the removals of expired fields (decision 4).
-//!    The revision of a key is that count right after its last change, except memcached's `touch` and claim.
+//!    The revision of a key is that count right after its last change, except memcached's `touch` and claim, and a
+//!    consumer's empty read.
 //! 4. `totals` is the sum over all stored keys of what [`StoredTotals::for_key`] returns.
 //! 5. Keys and values are copies of the entry's: a slice would pin the buffer it came in.
 //! 6. No collection is empty except a lease.
@@ -103,8 +104,8 @@ pub struct AppliedKeyChanges {
     pub has_dropped_sessions: bool,
     /// Keys that hold nothing, and whose waiters are to be woken: those of sessions and locks.
     pub wakeups: Vec<Key>,
-    /// Keys that a session has taken over, which has no event.
-    pub handed_over: Vec<Key>,
+    /// Keys that have changed without an event: a session has taken them over, or a consumer has read nothing.
+    pub changed_quietly: Vec<Key>,
     /// The shard's revision at the last mark of a change stream, if the caller notes what is written.
     pub marked_revision: Option<Revision>,
     /// Large collections as they were at that mark, if the entry is the first to change them.

@@ -84,7 +84,7 @@ impl Keyspace {
 
     /// Gives a key to a session. The key keeps its revision, but the shard counts a mutation so that a commit logs it.
     pub(crate) fn hand_over(&mut self, key: &Key, session: SessionId, changes: &mut AppliedKeyChanges) {
-        changes.handed_over.push(key.clone());
+        changes.changed_quietly.push(key.clone());
         self.applied.0 += u64::from(self.set_owner(key, session));
     }
 

@@ -112,7 +112,7 @@ impl Keyspace {
             is_incomplete: _,
             has_dropped_sessions: _,
             wakeups: _,
-            handed_over: _,
+            changed_quietly: _,
             marked_revision: _,
             earlier_versions: _,
             lookups,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use steadfast_codec::types::{Key, LogTime, Value};
 use steadfast_state::context::CommandContext;
-use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
+use steadfast_state::keyspace::event::KeyEffect;
 use steadfast_state::keyspace::{AppliedKeyChanges, Keyspace};
 use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
@@ -12,8 +12,13 @@ fn keys_by_name(state: &ShardStateMachine) -> BTreeMap<&[u8], Option<&StoredKeyV
     state.keyspace().iter().filter(|it| !it.is_miss_lease()).map(|it| (it.sort_key(), Some(it))).collect()
 }
 
-/// Checks that a copy of `before` that follows the events becomes `after`.
-pub(super) fn assert_events_explain_diff(before: &ShardStateMachine, events: &[KeyEvent], after: &ShardStateMachine) {
+/// Checks that a copy of `before` that follows the events and the quiet changes becomes `after`.
+pub(super) fn assert_events_explain_diff(
+    before: &ShardStateMachine,
+    changes: &AppliedKeyChanges,
+    after: &ShardStateMachine,
+) {
+    let events = &changes.events;
     let (mut copy, expected) = (keys_by_name(before), keys_by_name(after));
     for event in events {
         let key = event.key.sort_key();
@@ -22,6 +27,12 @@ pub(super) fn assert_events_explain_diff(before: &ShardStateMachine, events: &[K
             assert!(created == old.is_none() && !event.operation.is_empty(), "{event:?}");
         } else {
             assert!(copy.remove(key).is_some(), "{event:?}");
+        }
+    }
+    for key in changes.changed_quietly.iter().map(Key::sort_key) {
+        if let (Some(Some(old)), Some(Some(new))) = (copy.get_mut(key), expected.get(key)) {
+            assert_eq!(old.revision(), new.revision(), "a quiet change keeps the revision");
+            *old = *new;
         }
     }
     assert_eq!(copy, expected, "{events:?}");

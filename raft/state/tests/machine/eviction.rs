@@ -224,7 +224,7 @@ fn eviction_respects_keys_max_and_takes_one_revision() {
     let eviction = tick.eviction.as_mut().expect("it has one");
     (eviction.bytes_max, eviction.keys_max) = (0, 100);
     let (before, changes) = (state.clone(), state.apply(&tick).changes);
-    super::events::assert_events_explain_diff(&before, &changes.events, &state);
+    super::events::assert_events_explain_diff(&before, &changes, &state);
     assert_eq!((changes.evicted, changes.keys.len()), (100, 100));
     assert_eq!((state.key_count(), state.revision().0), (keys - 100, applied + 1));
 }

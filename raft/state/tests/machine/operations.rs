@@ -220,7 +220,7 @@ fn assert_replicas_agree(name: &str) {
         let (before, applied) = (state.clone(), state.apply(&entry));
         assert_eq!(applied, other.apply(&entry), "{entry:?}");
         if !applied.changes.is_incomplete {
-            super::events::assert_events_explain_diff(&before, &applied.changes.events, &state);
+            super::events::assert_events_explain_diff(&before, &applied.changes, &state);
         }
         if round % 40 == 20 {
             drop(before);

@@ -9,9 +9,9 @@
 //!           a turn: pop    timeout: nil         the client disconnected: nothing is taken
 //! ```
 //!
-//! Waiting writes nothing to the log. A pop does, and its outcome is the reply, even if unknown: only a pop that was
-//! certainly not applied is retried. So each item is delivered at most once; if a client never saw one, it was popped
-//! just before the client disconnected, or the client got `UNKNOWN`.
+//! Waiting writes nothing to the log, apart from a consumer's idle time. A pop does, and its outcome is the reply, even if
+//! unknown: only a pop that was certainly not applied is retried. So each item is delivered at most once; if a client
+//! never saw one, it was popped just before the client disconnected, or the client got `UNKNOWN`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -28,6 +28,7 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::failure::Failure;
 use steadfast_state::machine::meta::ClusterMap;
+use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::probes::{HINT, run_probes};
@@ -99,7 +100,7 @@ impl BlockingCall {
     /// Starts the call's timeout, and returns the reply if the call need not wait.
     pub fn try_without_blocking(&mut self) -> BoxFuture<'_, Result<Option<RedisReply>, RequestError>> {
         Box::pin(async move {
-            self.node.keys().note_poll(&self.call);
+            let is_poll_due = self.node.keys().note_poll(&self.call);
             self.resolve_xread_dollar_ids().await?;
             self.deadline = self.wait.timeout.and_then(|longest| Instant::now().checked_add(longest));
             let mut taken = self.try_pop_immediately().await?;
@@ -107,9 +108,29 @@ impl BlockingCall {
                 // Only the logged read creates the consumer.
                 taken = self.try_pop(self.call.clone()).await?;
                 self.saw_nothing = taken.is_none();
+            } else if taken.is_none() && is_poll_due && self.node.cluster_has(Feature::RecordedPolls) {
+                self.log_empty_poll();
             }
             Ok(taken)
         })
+    }
+
+    /// Has the streams record that the consumer has read. The client does not wait, or it could lose its turn.
+    fn log_empty_poll(&self) {
+        // A standby's streams are as its source has them.
+        if self.node.inner.ctx.with_cluster_map(ClusterMap::restore_cordon).is_up() {
+            return;
+        }
+        let (node, timeout, claims) = (self.queues.node.clone(), self.queues.timeout, self.call.empty_claims());
+        drop(runtime::spawn(async move {
+            // One by one, since the streams may be in several shards. A later poll makes up for a failure.
+            for claim in claims {
+                let deadline = Instant::now() + timeout;
+                if run_probes(&node, vec![claim], ReadConsistency::Linearizable, deadline).await.is_err() {
+                    break;
+                }
+            }
+        }));
     }
 
     async fn has_new_consumer(&mut self) -> Result<bool, RequestError> {

@@ -7,7 +7,7 @@ use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
 use super::add::parse_ids;
 use super::delete::parse_counted_ids;
-use super::{no_group_error, parse_group_or_consumer_name};
+use super::{no_group_error, parse_group_or_consumer_name, record_poll};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer, truncate_for_error};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, WriteCommandResult};
@@ -319,6 +319,7 @@ fn update_for_consumer(
     if was_missing && edit.get_typed::<Stream>(key)?.is_some_and(|it| it.consumer(group, consumer).is_some()) {
         edit.announce_as("xgroup-createconsumer");
     }
+    record_poll(edit, key, group_name, consumer)?;
     Ok(reply)
 }
 

@@ -1,6 +1,6 @@
 //! `XINFO`: a stream's metadata.
 
-use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::types::{LogTime, ReleaseVersion};
 
 use super::add::{NO_SUCH_KEY, NODE_ENTRIES};
 use super::claim::integer_reply;
@@ -150,10 +150,11 @@ fn consumer_info(
     consumer: StreamConsumer,
     view: &KeyspaceReadView<'_>,
 ) -> RedisReply {
-    let idle = integer_reply(view.now().0.saturating_sub(consumer.seen_at.0));
-    // A read that finds nothing is not replicated. The node that answers lowers `idle` by such reads.
-    let inactive =
-        (ReleaseVersion::V0_3 <= view.release()).then(|| ("inactive", unless_never_active(consumer, idle.clone())));
+    let since = |time: LogTime| integer_reply(view.now().0.saturating_sub(time.0));
+    // The node that answers lowers `idle` by the empty reads that are too recent for the stream's record.
+    let idle = since(consumer.seen_at());
+    let inactive = (ReleaseVersion::V0_3 <= view.release())
+        .then(|| ("inactive", unless_never_active(consumer, since(consumer.active_at))));
     map_reply(
         [
             ("name", RedisReply::Bytes(name.to_bytes())),
@@ -215,9 +216,10 @@ fn full_group_info(
             let row = vec![id.to_reply(), integer_reply(it.delivered_at.0), integer_reply(it.delivery_count)];
             room.charge_reply(RedisReply::List(row), TOO_LARGE_HINT)
         });
-        let seen = integer_reply(consumer.seen_at.0);
-        let mut parts = vec![("name", RedisReply::Bytes(name.to_bytes())), ("seen-time", seen.clone())];
-        parts.extend((ReleaseVersion::V0_3 <= release).then_some(("active-time", unless_never_active(consumer, seen))));
+        let seen = integer_reply(consumer.seen_at().0);
+        let active = unless_never_active(consumer, integer_reply(consumer.active_at.0));
+        let mut parts = vec![("name", RedisReply::Bytes(name.to_bytes())), ("seen-time", seen)];
+        parts.extend((ReleaseVersion::V0_3 <= release).then_some(("active-time", active)));
         parts.extend([
             ("pel-count", pel_count),
             ("pending", RedisReply::List(pending.collect::<Result<_, Failure>>()?)),

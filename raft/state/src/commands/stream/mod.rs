@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::Key;
+use steadfast_codec::types::{Key, ReleaseVersion};
 
 use super::args::RedisArgParser;
 use crate::failure::{Failure, FailureKind};
+use crate::keyspace::KeyspaceWriteView;
+use crate::values::stream::Stream;
 
 pub mod add;
 pub mod claim;
@@ -25,6 +27,19 @@ pub(crate) fn parse_group_or_consumer_name(args: &mut RedisArgParser<'_>) -> Res
         return Err(Failure::limit_exceeded(why));
     }
     Ok(name)
+}
+
+/// Records a consumer's read or claim, for its idle time, unless it has just got an entry.
+fn record_poll(edit: &mut KeyspaceWriteView<'_>, key: &Key, group: &[u8], name: &[u8]) -> Result<(), Failure> {
+    if edit.release() < ReleaseVersion::V0_6 || edit.is_replaying_source() {
+        return Ok(());
+    }
+    let polled = edit.get_typed::<Stream>(key)?.and_then(|stream| {
+        let group = stream.group(group)?;
+        Some((group, stream.consumer(group, name)?.after_empty_poll(edit.now())?))
+    });
+    let Some((group, consumer)) = polled else { return Ok(()) };
+    edit.update_collection_quietly(key, |stream: &mut Stream| stream.set_consumer(group, name, consumer))
 }
 
 pub(crate) fn no_group_error(key: &Key, group: &[u8]) -> Failure {

@@ -10,7 +10,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
 
 use super::claim::{idle_ms, integer_reply};
-use super::{no_group_error, parse_group_or_consumer_name};
+use super::{no_group_error, parse_group_or_consumer_name, record_poll};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
@@ -93,6 +93,9 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
             // Nothing fails once a stream has changed.
             for (key, after) in &asked.streams {
                 let entries = reader.read_stream(edit, key, *after, &mut page)?;
+                if entries.is_none() {
+                    record_poll(edit, key, &reader.group, &reader.consumer)?;
+                }
                 read.extend(entries.map(|entries| (key.into(), RedisReply::List(entries))));
             }
             Ok(xread_reply(read))

@@ -3,6 +3,7 @@
 use std::ops::{Range, RangeInclusive};
 
 use bytes::{Buf, BufMut};
+use steadfast_codec::limits::POLL_PERIOD_MS;
 use steadfast_codec::types::{LogTime, ReleaseVersion};
 
 use super::id::{ID_BYTES, StreamEntryId};
@@ -19,6 +20,13 @@ pub(crate) const NEVER: LogTime = LogTime(0);
 /// releases expect in a backup.
 const AWAITS_FIRST_DELIVERY: u64 = 1 << 63;
 
+/// The lowest bits of a consumer's stored time, which last until the year 2109. Its periods of empty reads lie above
+/// them, so recording those takes no memory, and a release that shifts the whole number keeps them.
+const TIME_BITS: u32 = 42;
+const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
+/// These periods make 121 days.
+const POLL_PERIODS_MAX: u64 = (AWAITS_FIRST_DELIVERY >> TIME_BITS) - 1;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConsumerGroup {
     pub(crate) number: u64,
@@ -31,7 +39,10 @@ pub(crate) struct ConsumerGroup {
 pub(crate) struct StreamConsumer {
     /// The number by which the consumer's pending entries refer to it.
     pub number: u64,
-    pub seen_at: LogTime,
+    /// When it was created, or last got an entry or read its pending ones.
+    pub active_at: LogTime,
+    /// The whole periods from then to its last read or claim that found nothing.
+    poll_periods: u64,
     /// Whether the consumer is known never to have got an entry.
     pub awaits_first_delivery: bool,
 }
@@ -60,7 +71,22 @@ impl StreamConsumer {
     fn decode(mut value: &[u8]) -> Self {
         let (number, time) = (value.get_u64(), value.get_u64());
         let awaits_first_delivery = time & AWAITS_FIRST_DELIVERY != 0;
-        Self { number, seen_at: LogTime(time & !AWAITS_FIRST_DELIVERY), awaits_first_delivery }
+        let poll_periods = (time >> TIME_BITS) & POLL_PERIODS_MAX;
+        Self { number, active_at: LogTime(time & TIME_MASK), poll_periods, awaits_first_delivery }
+    }
+
+    /// Returns when the consumer last read or claimed. If it found nothing, that is early by less than a period.
+    pub(crate) fn seen_at(self) -> LogTime {
+        LogTime(self.active_at.0.saturating_add(self.poll_periods * POLL_PERIOD_MS))
+    }
+
+    /// Returns the consumer after a read or a claim that has found nothing. `None`: its record stays as it is.
+    pub(crate) fn after_empty_poll(self, now: LogTime) -> Option<Self> {
+        let periods = now.0.saturating_sub(self.active_at.0) / POLL_PERIOD_MS;
+        let poll_periods = periods.min(POLL_PERIODS_MAX);
+        // Once the count is full, the time from which it counts moves on.
+        let active_at = LogTime(self.active_at.0 + (periods - poll_periods) * POLL_PERIOD_MS);
+        (self.poll_periods < periods && self.active_at != NEVER).then_some(Self { active_at, poll_periods, ..self })
     }
 }
 
@@ -154,7 +180,7 @@ impl Stream {
     /// Returns the consumers that clients have created in a group: all but the nameless holder of entries given back.
     pub(crate) fn listed_consumers(&self, group: ConsumerGroup) -> Vec<(SequenceItemRef<'_>, StreamConsumer)> {
         let mut all = self.consumers(group);
-        all.retain(|(name, consumer)| !name.bytes().is_empty() || consumer.seen_at != NEVER);
+        all.retain(|(name, consumer)| !name.bytes().is_empty() || consumer.seen_at() != NEVER);
         all
     }
 
@@ -190,12 +216,18 @@ impl Stream {
     ) -> StreamConsumer {
         let known = self.consumer(group, name).map(|it| it.number);
         let number = known.unwrap_or_else(|| self.allocate_group_or_consumer_id());
+        let consumer = StreamConsumer { number, active_at: seen_at, poll_periods: 0, awaits_first_delivery };
+        self.set_consumer(group, name, consumer);
+        consumer
+    }
+
+    pub(crate) fn set_consumer(&mut self, group: ConsumerGroup, name: &[u8], consumer: StreamConsumer) {
         let mut record = encode_named_record_key(CONSUMER, &group.number.to_be_bytes(), name);
         let place = record.len();
-        record.put_u64(number);
-        record.put_u64(if awaits_first_delivery { seen_at.0 | AWAITS_FIRST_DELIVERY } else { seen_at.0 });
+        let mark = if consumer.awaits_first_delivery { AWAITS_FIRST_DELIVERY } else { 0 };
+        record.put_u64(consumer.number);
+        record.put_u64(mark | (consumer.poll_periods << TIME_BITS) | consumer.active_at.0);
         self.0.upsert_sorted(&record, place);
-        StreamConsumer { number, seen_at, awaits_first_delivery }
     }
 
     /// Removes a consumer and its pending entries. Returns their number.
@@ -256,7 +288,8 @@ impl Stream {
         let before = self.clone();
         for (_, group) in before.groups() {
             for (name, consumer) in before.consumers(group) {
-                self.put_consumer(group, name.bytes(), shift(consumer.seen_at), consumer.awaits_first_delivery);
+                let shifted = StreamConsumer { active_at: shift(consumer.active_at), ..consumer };
+                self.set_consumer(group, name.bytes(), shifted);
             }
             for (id, pending) in before.pending_entries(before.prefix_range(&number_prefix(PENDING, group.number))) {
                 self.assign_pending(group, id, PendingEntry { delivered_at: shift(pending.delivered_at), ..pending });
@@ -363,5 +396,27 @@ mod tests {
             let record = stream.0.find(&place).expect("it was just made");
             assert!(record.bytes().ends_with(&[mark, 0, 0, 0, 0, 0, 0, 6]), "{:?}", record.bytes());
         }
+    }
+
+    /// These bytes are on users' disks.
+    #[test]
+    fn empty_reads_are_recorded_by_periods_above_the_time_of_the_last_delivery() {
+        let mut stream = Stream::default();
+        let group = stream.add_group(b"g", StreamEntryId::ZERO, None);
+        let consumer = stream.touch_consumer(group, b"c", LogTime(5));
+        assert!(consumer.after_empty_poll(LogTime(5_004)).is_none());
+        stream.set_consumer(group, b"c", consumer.after_empty_poll(LogTime(17_000)).expect("three periods are over"));
+        stream.shift_delivery_times(|time| LogTime(time.0 + 1));
+        let place = encode_named_record_key(CONSUMER, &group.number.to_be_bytes(), b"c");
+        let record = stream.0.find(&place).expect("it was just made");
+        assert!(record.bytes().ends_with(&[0, 0, 0x0c, 0, 0, 0, 0, 6]), "{:?}", record.bytes());
+
+        let consumer = stream.consumer(group, b"c").expect("it was just made");
+        assert_eq!((consumer.active_at, consumer.seen_at()), (LogTime(6), LogTime(15_006)));
+        let year_later = LogTime(6 + 365 * 86_400_000);
+        stream.set_consumer(group, b"c", consumer.after_empty_poll(year_later).expect("many periods are over"));
+        let consumer = stream.consumer(group, b"c").expect("it was just made");
+        assert_eq!((consumer.seen_at(), (year_later.0 - consumer.active_at.0) / 86_400_000), (year_later, 121));
+        assert!(!consumer.awaits_first_delivery && consumer.after_empty_poll(year_later).is_none());
     }
 }

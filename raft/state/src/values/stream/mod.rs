@@ -6,12 +6,13 @@
 //! ```text
 //!   0 head                             last id | greatest deleted id | entries ever added u64 | last number u64
 //!   1 group     | name                 number u64 | last id it was given | entries it has read i64
-//!   2 consumer  | group u64 | name     number u64 | last seen u64, since 0.6 with its top bit set until a delivery
+//!   2 consumer  | group u64 | name     number u64 | times u64
 //!   3 pending   | group u64 | id       consumer u64 | when it was given u64 | how often u64
 //!   4 taken     | consumer u64 | id     under consumer 0, since 0.3: see `producers`
 //!   5 entry     | id                   field | value | ...
 //!
 //!   id: time u64 | number u64      name, field, value: length of 1 or 4 bytes | bytes      big-endian
+//!   times: no delivery yet, 1 bit | periods of empty reads, 21 bits | last active, 42 bits      the first two since 0.6
 //! ```
 //!
 //! Groups and consumers have numbers, because a pending entry refers to both and their names may be long. Entries sort

@@ -159,7 +159,7 @@ fn encode_pending_and_consumers(out: &mut Vec<u8>, stream: &Stream, group: Consu
     put_length(out, consumers.len() as u64);
     for (name, consumer) in consumers {
         put_string(out, name.bytes());
-        out.put_u64_le(consumer.seen_at.0);
+        out.put_u64_le(consumer.seen_at().0);
         let taken = stream.consumer_pending_ids(stream.consumer_pending_range(consumer, &every));
         put_length(out, taken.len() as u64);
         taken.for_each(|id| out.put_slice(&id.to_bytes()));
