@@ -141,7 +141,22 @@ fn release_0_5_and_this_build_apply_all_writes_identically() {
     let cluster = start_mixed_cluster(V0_5);
     check_commits_across_builds(&cluster);
     check_functions_start_afresh(&cluster);
-    check_mixed_cluster(cluster, V0_5, None);
+    check_mixed_cluster(cluster, V0_5, Some(accepts_rules_about_subcommands));
+}
+
+/// Nodes of 0.5 would ignore such a rule, and let its user run what it denies.
+fn accepts_rules_about_subcommands(client: &mut CompatClient) -> bool {
+    // These rules change nothing, and 0.5 accepts them.
+    client.redis("ACL SETUSER limited +client|setname -config|set");
+    let of_user = client.try_redis("ACL SETUSER limited +@all -xgroup|destroy");
+    client.redis("ACL DELUSER limited");
+    let (json, role) = ([("Content-Type", "application/json")], br#"{"commands": ["-xgroup|destroy"]}"#);
+    let of_role = client.http.send("PUT", "/v1/roles/limited", &json, role).expect("an answer");
+    assert_eq!(of_role.status, if of_user.is_ok() { 200 } else { 503 }, "{of_user:?}, but {}", of_role.text());
+    if of_user.is_ok() {
+        client.http_request("DELETE", "/v1/roles/limited", b"");
+    }
+    of_user.is_ok()
 }
 
 /// Release 0.5 keeps a library's variables only where it is both asked and leads.
