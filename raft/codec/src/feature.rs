@@ -221,6 +221,8 @@ features! {
         MarkedPipelines,
         /// A stream records the reads and claims of its consumers that find nothing.
         RecordedPolls,
+        /// A user's rules allow or deny single subcommands.
+        SubcommandRules,
     ],
 }
 

@@ -53,6 +53,8 @@ pub(crate) enum AclUserEdit {
     ResetForImport,
     /// Changes what the user is granted besides its roles.
     EditGrant(Box<dyn Fn(&mut RolePermissions) + Send + Sync>),
+    /// `EditGrant` for a rule that allows or denies a subcommand, which nodes of earlier releases would ignore.
+    AddSubcommandRule(Box<dyn Fn(&mut RolePermissions) + Send + Sync>),
 }
 
 /// Why a change failed or has an unknown outcome.
@@ -73,6 +75,11 @@ impl AclChange<'_> {
         let Self::SetUser { name, edits, .. } = self else { return false };
         *name == DEFAULT_USER || edits.iter().any(|it| matches!(it, AclUserEdit::AddDigest(_)))
     }
+
+    fn adds_subcommand_rule(&self) -> bool {
+        let Self::SetUser { edits, .. } = self else { return false };
+        edits.iter().any(|it| matches!(it, AclUserEdit::AddSubcommandRule(_)))
+    }
 }
 
 impl Authenticator {
@@ -90,6 +97,9 @@ impl Authenticator {
             node.authorize(|rights| rights.check_access(&permission, [])).map_err(RequestError::from)?;
             if edit.is_of_redis_logins() {
                 node.require(Feature::RedisLogins, deadline).await?;
+            }
+            if edit.adds_subcommand_rule() {
+                node.require(Feature::SubcommandRules, deadline).await?;
             }
             let mut users = UserDirectory::clone(&before);
             self.apply_change(edit, &mut users, node.wall_ms()).await?;
@@ -192,7 +202,9 @@ impl Authenticator {
             AclUserEdit::Reset | AclUserEdit::ResetForImport => {
                 *user = UserRecord { id: user.id, salt: user.salt, ..UserRecord::default() }
             }
-            AclUserEdit::EditGrant(change) => change(Arc::make_mut(&mut user.direct_grant)),
+            AclUserEdit::EditGrant(change) | AclUserEdit::AddSubcommandRule(change) => {
+                change(Arc::make_mut(&mut user.direct_grant));
+            }
         }
         Ok(())
     }
