@@ -109,7 +109,7 @@ fn release_0_2_and_this_build_apply_redis_writes_identically() {
             false
         }
     };
-    check_mixed_cluster(start_mixed_cluster(V0_2), V0_2, Some(uses_new_feature));
+    check_mixed_cluster(start_mixed_cluster(V0_2), V0_2, uses_new_feature);
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn release_0_2_and_this_build_apply_redis_writes_identically() {
 fn release_0_3_and_this_build_apply_all_writes_identically() {
     let cluster = start_mixed_cluster(V0_3);
     check_commits_across_builds(&cluster);
-    check_mixed_cluster(cluster, V0_3, Some(|session| session.memcached("flush_all 86400|") == "OK|"));
+    check_mixed_cluster(cluster, V0_3, |session| session.memcached("flush_all 86400|") == "OK|");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn release_0_4_and_this_build_apply_all_writes_identically() {
         client.redis(&format!("SESSION CLOSE {session}"));
         released.inspect_err(|refused| assert!(refused.starts_with("KEYREUSED"), "{refused}")).is_ok()
     };
-    check_mixed_cluster(cluster, V0_4, Some(uses_new_feature));
+    check_mixed_cluster(cluster, V0_4, uses_new_feature);
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn release_0_5_and_this_build_apply_all_writes_identically() {
     let cluster = start_mixed_cluster(V0_5);
     check_commits_across_builds(&cluster);
     check_functions_start_afresh(&cluster);
-    check_mixed_cluster(cluster, V0_5, Some(accepts_rules_about_subcommands));
+    check_mixed_cluster(cluster, V0_5, accepts_rules_about_subcommands);
 }
 
 /// Nodes of 0.5 would ignore such a rule, and let its user run what it denies.
@@ -270,11 +270,10 @@ fn start_mixed_cluster(release: PastRelease) -> ProcessCluster {
 
 /// Replicas of two builds apply the same log here, so their hashes differ if this build logs or applies anything that
 /// the release does not know. `uses_new_feature` tries one that needs the upgrade, and says whether it was accepted.
-/// It is `None` if a client can try no such feature.
 fn check_mixed_cluster(
     mut cluster: ProcessCluster,
     release: PastRelease,
-    uses_new_feature: Option<fn(&mut CompatClient) -> bool>,
+    uses_new_feature: fn(&mut CompatClient) -> bool,
 ) {
     let (old, new) = (&release.binary_path(), Path::new(PROGRAM));
     for (leader, asked) in [(NEW, NEW), (NEW, OLD), (OLD, NEW)] {
@@ -282,9 +281,8 @@ fn check_mixed_cluster(
         transfer_all_leaders_to(&cluster, leader);
         check_all_removals(&cluster, &cluster.nodes[asked]);
     }
-    let is_upgraded =
-        |cluster: &ProcessCluster| uses_new_feature.map(|it| it(&mut CompatClient::open(&cluster.nodes[NEW])));
-    assert_ne!(is_upgraded(&cluster), Some(true), "old replicas could not apply it");
+    let is_upgraded = |cluster: &ProcessCluster| uses_new_feature(&mut CompatClient::open(&cluster.nodes[NEW]));
+    assert!(!is_upgraded(&cluster), "old replicas could not apply it");
     let mut writer = CompatDataWriter::default();
     for (round, leader) in [("old", OLD), ("new", NEW)] {
         transfer_all_leaders_to(&cluster, leader);
@@ -302,7 +300,7 @@ fn check_mixed_cluster(
     cluster.nodes[1].environment.push(("STEADFAST_HOLD_UPGRADE", "true".into()));
     (0..3).for_each(|node| restart_as_build(&mut cluster, node, new));
     transfer_all_leaders_to(&cluster, 0);
-    assert_ne!(is_upgraded(&cluster), Some(true), "the upgrade is held");
+    assert!(!is_upgraded(&cluster), "the upgrade is held");
     let view = CompatClient::open(&cluster.nodes[0]).http_request("GET", "/v1/cluster/nodes", b"").json();
     assert_eq!(view["nodes"][1]["version"], env!("CARGO_PKG_VERSION"));
     restart_as_build(&mut cluster, 2, old);
@@ -314,7 +312,7 @@ fn check_mixed_cluster(
     finish_upgrade(&mut cluster, |cluster| eventually("it is finished", || (finish(cluster)? == 200).then_some(())));
     let found = contents::read_contents(&mut CompatClient::open(&cluster.nodes[OLD]), &writer.logins);
     contents::assert_same_contents(&expected, &found);
-    assert_ne!(is_upgraded(&cluster), Some(false));
+    assert!(is_upgraded(&cluster));
     check_all_removals(&cluster, &cluster.nodes[OLD]);
 }
 
