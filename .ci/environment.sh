@@ -2,7 +2,7 @@
 # What .ci/run and .ci/all share. Sourced from the repository's root.
 source .ci/tools.sh
 
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none
+export CARGO_INCREMENTAL=0
 # A fixed seed, so that a failure is caused by the change under test.
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 # What is kept outside the repository. Without the releases' programs, the tests build them from their commits.
