@@ -168,6 +168,42 @@ fn unfit_leader_hands_over_to_no_follower_that_is_far_behind() {
     }
 }
 
+/// Such a follower always lacks the entries of a round trip, and has them soon after the writes pause.
+#[test]
+fn drained_leader_hands_over_to_a_distant_follower_under_steady_writes() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        sleep(PATIENCE).await;
+        let leader = leader_of(&hosts, SHARD);
+        let (near, far) = ((leader + 1) % 3, (leader + 2) % 3);
+        let drain = |at: usize| changes::MembershipChangeRequest::Drain { node: hosts[at].node.id() };
+        hosts[leader].run_change(&drain(near)).await;
+
+        fabric.set_latency(Duration::ZERO, Duration::ZERO);
+        for (from, to, ms) in
+            [(leader, near, 1), (leader, far, 70), (far, leader, 70), (near, far, 70), (far, near, 70)]
+        {
+            fabric.set_link_delay(&format!("m{from}"), &format!("m{to}"), Duration::from_millis(ms));
+        }
+        let (node, stop) = (hosts[leader].node.clone(), Arc::new(AtomicBool::new(false)));
+        let is_stopped = Arc::clone(&stop);
+        let writer = runtime::spawn(async move {
+            while !is_stopped.load(Ordering::Relaxed) {
+                node.keys().write(put_command("key", 0), Instant::now() + PATIENCE).await.expect("nothing fails");
+            }
+        });
+        sleep(Duration::from_millis(500)).await;
+        let replica = hosts[leader].node.inner.replicas.get(SHARD).expect("it is open");
+        let followers = replica.followers().expect("it leads");
+        assert!(followers.iter().any(|it| limits::TRANSFER_LAG_ENTRIES_MAX < it.lag_entries), "{followers:?}");
+
+        let drained = timeout(PATIENCE, hosts[leader].run_change(&drain(leader))).await;
+        assert!(drained.is_ok(), "the leader keeps its shard");
+        stop.store(true, Ordering::Relaxed);
+        writer.await.expect("it ends well");
+    });
+}
+
 #[test]
 fn a_killed_leader_is_replaced_once_its_lease_is_over() {
     with_stable_cluster(|hosts, _fabric| async move {
