@@ -274,14 +274,22 @@ impl LeaderBalancer {
     /// Hands over all shards that this node leads, until `deadline`. Returns whether none is left.
     pub fn hand_over_all(&self, deadline: Instant) -> BoxFuture<'_, bool> {
         Box::pin(async move {
+            let mut earlier_ends = BTreeMap::new();
             loop {
                 let mut given = BTreeMap::new();
                 let mut attempts = Vec::new();
-                let view = self.handover_view();
+                let (view, log_ends) = self.handover_view(&earlier_ends);
                 for shard in view.shards.iter().filter(|shard| shard.leader_view.is_some()) {
                     let Some(to) = policy::pick_successor(&view, shard, &given) else { continue };
                     given.insert(shard.shard, to);
                     attempts.extend(self.replicas.get(shard.shard).map(|shard| (shard, to)));
+                }
+                if attempts.is_empty() && earlier_ends.is_empty() && !log_ends.is_empty() {
+                    // Under steady writes, a distant follower always lacks many entries. It can still take over if it
+                    // gets them within the time for which a transfer's target waits.
+                    earlier_ends = log_ends;
+                    sleep(self.ctx.config.settings.election_min.min(APPLY_DELAY_MAX)).await;
+                    continue;
                 }
                 if attempts.is_empty() {
                     return view.shards.iter().all(|shard| shard.leader_view.is_none());
@@ -300,21 +308,26 @@ impl LeaderBalancer {
 
     /// Returns the view without the followers that are far behind. A transfer to one would pause the writes in vain,
     /// and the election after it would have that follower's snapshot begin again.
-    fn handover_view(&self) -> LeaderBalancerInput {
-        let mut view = self.balancing_view();
+    ///
+    /// Also returns where the logs of their shards end. A follower that has reached one of the `earlier_ends` stays.
+    fn handover_view(&self, earlier_ends: &BTreeMap<ShardId, u64>) -> (LeaderBalancerInput, BTreeMap<ShardId, u64>) {
+        let (mut view, mut log_ends) = (self.balancing_view(), BTreeMap::new());
         // Such a node could not bring them up to date, and will not win that election.
         if self.ctx.tasks.is_stopping() || self.fitness.has_stalled_disk() {
-            return view;
+            return (view, log_ends);
         }
         for shard in &mut view.shards {
             let (Some(led), Some(replica)) = (&mut shard.leader_view, self.replicas.get(shard.shard)) else { continue };
             for follower in replica.followers().unwrap_or_default() {
-                if follower.is_voter && replica.is_far_ahead_of(&follower) {
-                    led.followers.remove(&follower.replica.node());
+                let its_end = follower.matched_index.map_or(0, |index| index + 1);
+                let keeps_pace = earlier_ends.get(&shard.shard).is_some_and(|end| *end <= its_end);
+                let is_far_behind = follower.is_voter && !keeps_pace && replica.is_far_ahead_of(&follower);
+                if is_far_behind && led.followers.remove(&follower.replica.node()).is_some() {
+                    log_ends.insert(shard.shard, its_end + follower.lag_entries);
                 }
             }
         }
-        view
+        (view, log_ends)
     }
 
     /// Hands over a shard whose leader was elected here with a backlog, if a follower has applied the log already.
