@@ -143,25 +143,30 @@ fn unfit_leader_hands_over_to_no_follower_that_is_far_behind() {
 
             // A log is kept back to the older of two snapshots.
             let (leader, drained) = (&hosts[0], &hosts[1]);
-            let replica = leader.node.inner.replicas.get(SHARD).expect("it leads");
+            let replicas = [leader, drained].map(|host| host.node.inner.replicas.get(SHARD).expect("it has one"));
             for _ in 0..2 {
                 for number in 0..missed_writes {
                     leader.put(number).await.expect("a majority is left");
                 }
-                let requested = replica.request_snapshot().expect("none is queued");
-                requested.saved.await.expect("it runs").expect("it is saved");
-                sleep(Duration::from_secs(1)).await;
+                for replica in &replicas {
+                    sleep(Duration::from_secs(1)).await;
+                    let requested = replica.request_snapshot().expect("none is queued");
+                    requested.saved.await.expect("it runs").expect("it is saved");
+                }
             }
+            sleep(Duration::from_secs(1)).await;
             let last = (first + 2) % 3;
             let behind = start_host_on_disk(&fabric, last, disk, &host_address(last)).await.expect("it starts again");
             behind.machine.disk.set_snapshot_time(Duration::from_secs(600));
             sleep(PATIENCE).await;
 
-            let term = replica.leadership().term;
+            // The slow leader would be the last to learn of an election.
+            let [_, witness] = &replicas;
+            let term = witness.leadership().term;
             leader.machine.disk.set_sync_latency(Duration::from_millis(1_200));
             for number in 0..10 {
                 assert_eq!(drained.put(number).await.err(), None, "two nodes can store it");
-                assert_eq!(replica.leadership().term, term, "nobody could take over");
+                assert_eq!(witness.leadership().term, term, "nobody could take over");
             }
             assert!(leader.node.status().why_not_ready().is_some(), "the leader was to be unfit");
         });

@@ -42,7 +42,7 @@ const SHARED_SETTINGS: [&str; 17] = [
     "tls_client_certs",
 ];
 
-const BACKUP_FIX: &str = "schedule `steadfast backup --to DIRECTORY --keep 2d`, as steadfast-backup.timer does";
+const BACKUP_FIX: &str = "schedule `steadfast backup --to backups --keep 2d`, as steadfast-backup.timer does";
 
 pub(super) const REACHABILITY: Check = Check {
     name: "reachability",
