@@ -293,10 +293,35 @@ fn split_is_cancelled_if_a_node_has_no_memory_for_the_draft() {
         bootstrap_shards(&hosts, 1).await;
         put_keys(&hosts[0], "k", 3_000).await;
         let operation = hosts[0].begin_change(&Split { shard: SHARD }).await.expect("it is planned");
+        // The node has a minute to make room.
+        sleep(PATIENCE).await;
         let why = wait_for_failure(&hosts[0], operation).await;
         assert!(why.contains("is too near its memory_limit") && why.ends_with("the shards are unchanged"), "{why}");
         assert_eq!(shards_of(&hosts[0]), [SHARD]);
         assert_has_keys(&hosts[0], 3_000).await;
+    });
+}
+
+/// A full cache makes room only after the snapshot in progress, which takes long with many keys.
+#[test]
+fn split_waits_for_a_node_that_makes_room() {
+    thread_local! {
+        static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
+    }
+    with_hosts(0, |_, fabric| async move {
+        let memory = Some(ProcessMemory::new(16 << 20, || RESIDENT_BYTES.get()));
+        let hosts = start_fresh_hosts(&fabric, 3, SimHostOptions { memory, ..SimHostOptions::default() }).await;
+        bootstrap_shards(&hosts, 1).await;
+        put_keys(&hosts[0], "k", 50).await;
+        RESIDENT_BYTES.set(15 << 20);
+        let operation = hosts[0].begin_change(&Split { shard: SHARD }).await.expect("it is planned");
+        sleep(2 * PATIENCE).await;
+        let record = hosts[0].node.admin().operation_progress(operation).expect("it is known").record;
+        assert_eq!(record.ended, None, "the split waits");
+        RESIDENT_BYTES.set(0);
+        hosts[0].wait_for_operation(operation).await;
+        assert_eq!(shards_of(&hosts[0]).len(), 2);
+        assert_has_keys(&hosts[0], 50).await;
     });
 }
 
