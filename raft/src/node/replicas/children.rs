@@ -156,6 +156,18 @@ impl LocalReplicas {
             && self.ctx.routing_table().is_draining(parent.group().shard)
     }
 
+    /// Whether the process has the `bytes` that all children's drafts need. Notes that as the child's progress.
+    fn may_begin_draft(&self, reshard: &Reshard, child: &ShardRecord, bytes: u64) -> bool {
+        let mut drafts = self.lineage.drafts.lock();
+        // A sibling that has begun has found the room for both, and its clone would keep the node from making more.
+        let has_begun = |it: &ShardRecord| drafts.get(&it.group).is_some_and(|it| *it != ChildProgress::LacksMemory);
+        let may_begin = reshard.seal().is_some()
+            || reshard.children.iter().any(has_begun)
+            || MemoryHeadroom(self.ctx.io.memory).has_room_or_asks(bytes);
+        drafts.insert(child.group, if may_begin { ChildProgress::NotReady } else { ChildProgress::LacksMemory });
+        may_begin
+    }
+
     async fn follow_parents(&self, reshard: &Reshard, child: &ShardRecord) -> io::Result<Option<DerivedChild>> {
         let thread = self.ctx.io.disk.io_thread_mode();
         let mut draft = ChildDraft::new(reshard.operation, child.slots[0].clone());
@@ -167,12 +179,7 @@ impl LocalReplicas {
                 continue;
             };
             let mut states: Vec<_> = parents.iter().map(|parent| parent.read_applied_state().state.clone()).collect();
-            let draft_bytes = draft_bytes(&parents);
-            if !has_begun
-                && reshard.seal().is_none()
-                && !MemoryHeadroom(self.ctx.io.memory).has_room_or_asks(draft_bytes)
-            {
-                self.lineage.drafts.lock().insert(child.group, ChildProgress::LacksMemory);
+            if !has_begun && !self.may_begin_draft(&reshard, child, draft_bytes(&parents)) {
                 drop(states);
                 sleep(FOLLOW_INTERVAL).await;
                 continue;

@@ -25,7 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const UNFIT_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long the parents are kept for nodes that answer but make no progress with a child's snapshot, once a majority has one.
 const LAGGARD_TIME_MAX: Duration = Duration::from_secs(30);
-/// How long the drafts may take, besides the time for their keys. A draft that is not ready by then cannot keep up.
+/// How long the drafts may take, or wait for memory, besides the time for their keys. A draft that is not ready by then
+/// cannot keep up.
 const DRAFT_TIME_MIN: Duration = Duration::from_secs(60);
 const DRAFT_TIME_PER_KEY: Duration = Duration::from_micros(20);
 
@@ -100,8 +101,11 @@ impl<'a> ReshardDriver<'a> {
         let mut progress = join_all(reshard.children.iter().map(|child| self.progress_of(child))).await.concat();
         let needed = nodes_taking_part(map, &facts, &parents);
         progress.retain(|(node, _)| needed.contains(node));
+        let keys: u64 = parents.iter().filter_map(|shard| facts.shard_keys.get(shard)).sum();
+        let time_max = DRAFT_TIME_MIN + DRAFT_TIME_PER_KEY * u32::try_from(keys).unwrap_or(u32::MAX);
+        // A node makes room by finishing its snapshot, evicting and defragmenting, each of which walks through its keys.
         let short = progress.iter().find(|(_, it)| *it == Some(ChildProgress::LacksMemory)).map(|(node, _)| *node);
-        if self.has_lasted((operation, Obstacle::Memory), short.is_some(), UNFIT_TIME_MAX) {
+        if self.has_lasted((operation, Obstacle::Memory), short.is_some(), time_max) {
             return short
                 .map(|node| cancel(format!("{node} is too near its memory_limit; raise that, or delete keys")));
         }
@@ -113,9 +117,7 @@ impl<'a> ReshardDriver<'a> {
         if progress.iter().all(|(_, it)| *it == Some(ChildProgress::Drafted)) {
             return Some(enter(ReshardPhase::Decided));
         }
-        let keys: u64 = parents.iter().filter_map(|shard| facts.shard_keys.get(shard)).sum();
-        let time_max = DRAFT_TIME_MIN + DRAFT_TIME_PER_KEY * u32::try_from(keys).unwrap_or(u32::MAX);
-        let is_late = self.has_lasted((operation, Obstacle::Drafts), true, time_max);
+        let is_late = self.has_lasted((operation, Obstacle::Drafts), short.is_none(), time_max);
         is_late.then(|| cancel("a replica could not keep up with the writes".to_owned()))
     }
 
