@@ -88,6 +88,18 @@ impl Translator<'_> {
         let words: Vec<_> = words.iter().map(|word| str::from_utf8(word).expect("only values are binary")).collect();
         let (fate, value) = (self.fate(response), value.unwrap_or_default());
         let is_miss = matches!(&fate, Fate::Answered(it) if to_reply(it.clone(), words[0]) == Value::Nil);
+        if response.is_some_and(|it| it.is_error() && it.mentions("object too large")) {
+            // Such a `set` deletes the older value, so that nobody takes it for the new one.
+            let deletion = match words[..] {
+                ["set", key, ..] => format!("MC.DEL {key}"),
+                ["ms", key, ref flags @ ..] if flags.iter().all(|it| !it.starts_with('M') || *it == "MS") => {
+                    let cas = Vec::from_iter(flags.iter().copied().filter(|it| it.starts_with('C')));
+                    format!("MC.DEL {key} {}", meta_options("md", &cas))
+                }
+                _ => return,
+            };
+            return self.add_call(call(&deletion, &value), Fate::Answered(Value::Any));
+        }
         let command = match words[..] {
             // These show no miss lease, and leave it alone unless their expiry is in the past.
             ["gat" | "gats", seconds, key] | ["touch", key, seconds] if is_miss && seconds != "-1" => {
