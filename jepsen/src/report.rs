@@ -368,11 +368,7 @@ fn empty_plot_with_fault_bands(span_ns: Range<u64>, faults: &[FaultInterval], y:
 /// Returns a plot of the whole run, with the names of the faults at the top.
 fn empty_plot_with_fault_labels(history: &OperationHistory, faults: &[FaultInterval], y: PlotAxis) -> Plot {
     let mut plot = empty_plot_with_fault_bands(0..history.last_ns, faults, y, 150.0);
-    for fault in faults {
-        if 33.0 < plot.span_width_px(&fault_span_seconds(fault)) {
-            plot.draw_text("name", ns_to_seconds(fault.from_ns), f64::INFINITY, &fault.name);
-        }
-    }
+    plot.draw_names("name", faults.iter().map(|fault| (ns_to_seconds(fault.from_ns), fault.name.as_str())));
     plot
 }
 

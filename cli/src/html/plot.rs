@@ -10,6 +10,10 @@ const MARGIN_LEFT: f64 = 72.0;
 const MARGIN_RIGHT: f64 = 32.0;
 const MARGIN_TOP: f64 = 8.0;
 const MARGIN_BOTTOM: f64 = 22.0;
+const NAME_ROWS: usize = 4;
+const NAME_HEIGHT_PX: f64 = 12.0;
+/// Enough for the average letter of a name. Only the browser knows the true widths.
+const NAME_LETTER_PX: f64 = 6.0;
 /// Stands in for zero where a logarithm is taken.
 const LOG_VALUE_MIN: f64 = 1e-9;
 
@@ -118,6 +122,20 @@ impl Plot {
         self.shapes += &render_svg_label(class, self.x_to_px(x) + 3.0, self.y_to_px(y) + 12.0, text);
     }
 
+    /// Writes names along the top, each to the right of its x, which must ascend. A name takes the first row that has
+    /// room for it, and is left out if none has.
+    pub fn draw_names<'a>(&mut self, class: &str, names: impl IntoIterator<Item = (f64, &'a str)>) {
+        let mut row_ends_px = [0.0; NAME_ROWS];
+        for (x, name) in names {
+            let width_px = name.chars().map(|_| NAME_LETTER_PX).sum::<f64>();
+            let left = (self.x_to_px(x) + 3.0).min(WIDTH - width_px);
+            if let Some((row, end_px)) = (1..).zip(&mut row_ends_px).find(|(_, end_px)| **end_px <= left) {
+                *end_px = left + width_px;
+                self.shapes += &render_svg_label(class, left, MARGIN_TOP + f64::from(row) * NAME_HEIGHT_PX, name);
+            }
+        }
+    }
+
     /// Returns the drawing, over its grid.
     pub fn to_svg(&self) -> String {
         let (right, bottom, mut grid) = (WIDTH - MARGIN_RIGHT, MARGIN_TOP + self.height, String::new());
@@ -166,6 +184,14 @@ mod tests {
             let ends = [&axis.ticks[0], &axis.ticks[axis.ticks.len() - 1]];
             assert_eq!(ends.map(|(at, _)| axis.fraction(*at)), [0.0, 1.0]);
         }
+    }
+
+    #[test]
+    fn a_name_that_would_cover_another_moves_down() {
+        let mut plot = Plot::new(PlotAxis::seconds(0.0..896.0), PlotAxis::linear(1.0, |_| String::new()), 150.0);
+        plot.draw_names("name", [(0.0, "new-certificates"), (40.0, "storm"), (100.0, "lost-zone")]);
+        let expected = [(75.0, 20.0, "new-certificates"), (115.0, 32.0, "storm"), (175.0, 20.0, "lost-zone")];
+        assert_eq!(plot.shapes, expected.map(|(left, top, name)| render_svg_label("name", left, top, name)).concat());
     }
 
     #[test]
