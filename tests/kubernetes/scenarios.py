@@ -271,11 +271,11 @@ def upgrade_beside_an_outage(it: Deployment) -> None:
     it.await_cluster("installed", 3)
     with it.load():
         it.hold_down(0)
-        running = it.kubelet.nodes()
+        running, earlier = it.kubelet.nodes(), set(it.kubelet.pods)
         it.helm("service.annotations.restarts=nothing")
         with contextlib.suppress(AssertionError):
             it.helm("settings.log_format=json", "--timeout=5m")
-        [check] = [pod for pod in it.kubelet.pods.values() if "upgrade-check" in pod.name]
+        [check] = [pod for uid, pod in it.kubelet.pods.items() if uid not in earlier and "upgrade-check" in pod.name]
         assert "n3 may not stop" in check.log.read_text() and it.kubelet.nodes() == running, check.log.read_text()
         it.kubelet.held = set()
         it.helm("settings.log_format=json")
