@@ -164,11 +164,14 @@ pub(crate) fn check_coverage(history: &OperationHistory, minima: &JepsenCoverage
         let rest = if more == 0 { String::new() } else { format!("; and {more} more") };
         CheckerVerdict::Unknown(format!("{}{rest}", missed.join("; ")))
     };
+    let of_shards = match counts.shards.len() {
+        0 => String::new(),
+        shards => format!(", by {shards} shards, {leader_changes} changes of leader"),
+    };
     let evidence = format!(
-        "{} acknowledged of {}, by {} shards, {leader_changes} changes of leader, {} faults{}{}",
+        "{} acknowledged of {}{of_shards}, {} faults{}{}",
         counts.ok,
         history.operations.len(),
-        counts.shards.len(),
         faults.len(),
         changes.summary(),
         counts.part_summary()

@@ -233,7 +233,7 @@ pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<Chec
 /// after the limit. If the history ends too early, or the clients were idle, the verdict is unknown.
 /// A shard that has been split or merged need not.
 ///
-/// Checks what came after the last heal, if anything was broken.
+/// It has no verdict if nothing was broken, or if no answer names its shard, as those of Redis libraries do not.
 pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> Option<CheckerFinding> {
     if history.faults.is_empty() {
         return None;
@@ -253,6 +253,9 @@ pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> O
         if needs_majority && healed_ns < operation.call.time_ns {
             *first = Some(first.unwrap_or(end.time_ns).min(end.time_ns));
         }
+    }
+    if shards.is_empty() {
+        return None;
     }
     let ended = history.faults.iter().filter_map(|event| event.fault.as_ref()?.get("ended")?.as_array()).flatten();
     shards.retain(|shard, first| first.is_some() || !ended.clone().any(|id| id == shard));

@@ -413,6 +413,8 @@ fn checker_demands_that_shards_serve_after_faults_are_healed() {
     let stale = || healed().ok_op(STALE, &format!("{},\"staleness_ms\":1", read_result_json(1, 1, 1, 11)));
     stale().assert_verdict("liveness", "unknown", "shard 1 answered nothing");
     assert!(new_history().ok_op(WRITE_1, "").finding_of("liveness").is_none());
+    let without_shards = new_history().ok_op(WRITE_1, "").fault("fault", r#"{"name":"kill"}"#);
+    assert!(without_shards.fault("heal", r#"{"name":"kill"}"#).finding_of("liveness").is_none());
 }
 
 #[test]
