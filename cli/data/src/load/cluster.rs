@@ -158,13 +158,17 @@ impl TargetCluster {
         self.has_feature(Feature::Handovers).await
     }
 
-    /// Whether all nodes have a feature of release 0.6 or later. Earlier ones do not tell their release.
+    /// Whether all nodes have a feature of release 0.6 or later.
     pub(crate) async fn has_feature(&self, feature: Feature) -> Result<bool, LoadError> {
+        Ok(self.release().await?.is_some_and(|release| release.has(feature)))
+    }
+
+    /// Returns the release that all nodes have. Those before 0.6 do not tell.
+    pub(crate) async fn release(&self) -> Result<Option<ReleaseVersion>, LoadError> {
         let Some(RedisReply::Bytes(release)) = self.ask_if_known(&FollowRequest::Release).await? else {
-            return Ok(false);
+            return Ok(None);
         };
-        let release = ReleaseVersion::from_bytes(release).map_err(|error| LoadError::Unreadable(error.to_string()))?;
-        Ok(release.has(feature))
+        ReleaseVersion::from_bytes(release).map(Some).map_err(|error| LoadError::Unreadable(error.to_string()))
     }
 
     /// Returns the memory of each node that has a limit. A release that borrows none does not tell.

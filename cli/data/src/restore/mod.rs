@@ -268,11 +268,14 @@ impl RestoreFlags {
     }
 }
 
-/// Has the cluster check a backup, and notes what its nodes may borrow. If they do not say, no loan counts.
+/// Has the cluster check a backup, and notes how its nodes charge keys and what they may borrow. If they do not say, no
+/// loan counts.
 async fn ask_target(client: &Client, analysed: &mut AnalysedBackup) -> Result<RestoreTarget, ClientError> {
     let target = client.check_restore(&analysed.request).await?;
     if !target.memory_limits.is_empty() {
-        analysed.footprint.nodes = TargetCluster::new(client.clone()).memory_parts().await.unwrap_or_default();
+        let (cluster, footprint) = (TargetCluster::new(client.clone()), &mut analysed.footprint);
+        footprint.nodes = cluster.memory_parts().await.unwrap_or_default();
+        footprint.release = cluster.release().await.ok().flatten().unwrap_or(footprint.release);
     }
     Ok(target)
 }
@@ -291,6 +294,7 @@ pub(super) fn analyse(input: &mut impl Read, now: LogTime) -> io::Result<Analyse
         }
     }
     let checked = reader.finish()?;
+    footprint.release = checked.meta.cluster_map().release();
     if !ClusterSettings::of(checked.meta.cluster_map()).fits_into_entries() {
         return Err(io::Error::new(io::ErrorKind::Unsupported, "its users, functions or namespaces are too large"));
     }

@@ -9,7 +9,7 @@ use steadfast_client::api::backup::RestoreTarget;
 use steadfast_client::api::routing::Shard;
 use steadfast_client::api::units::format_size;
 use steadfast_codec::limits::{FREE_MEMORY_DIVISOR, OVERSHOOT_DIVISOR};
-use steadfast_codec::types::{NodeId, Slot};
+use steadfast_codec::types::{NodeId, ReleaseVersion, Slot};
 use steadfast_service::admin::follow::NodeMemoryParts;
 use steadfast_state::entry::eviction::{EvictableKeyClass, EvictionPolicy};
 use steadfast_state::keyspace::charge::Charge;
@@ -26,14 +26,16 @@ pub(crate) struct Footprint {
     namespaces: BTreeMap<usize, BytesBySlot>,
     /// The memory of the nodes that are to hold the keys, as far as they have told.
     pub(super) nodes: Vec<NodeMemoryParts>,
+    /// The release by whose rules they charge the keys. If they do not tell, it is the backup's.
+    pub(super) release: ReleaseVersion,
 }
 
 #[derive(Debug)]
-struct BytesBySlot(Vec<u64>);
+struct BytesBySlot(Vec<Charge>);
 
 impl Default for BytesBySlot {
     fn default() -> Self {
-        Self(vec![0; Slot::COUNT.into()])
+        Self(vec![Charge::default(); Slot::COUNT.into()])
     }
 }
 
@@ -45,24 +47,28 @@ struct RoomFindings {
 }
 
 impl BytesBySlot {
-    fn of_shard(&self, shard: &Shard) -> u64 {
-        shard.slots.iter().filter_map(|&(first, last)| self.0.get(usize::from(first)..=last.into())).flatten().sum()
+    fn add(&mut self, stored: &StoredKeyValue) {
+        let total = &mut self.0[usize::from(Slot::for_key_bytes(stored.key()).number())];
+        *total = *total + Charge::of(stored);
+    }
+
+    fn of_shard(&self, shard: &Shard, release: ReleaseVersion) -> u64 {
+        let ranges = shard.slots.iter().filter_map(|&(first, last)| self.0.get(usize::from(first)..=last.into()));
+        ranges.flatten().map(|charge| charge.under(release)).sum()
     }
 }
 
 impl Footprint {
-    /// Charges a key as the cluster did whose map this is. No later release charges more.
+    /// Counts a key of the backup whose map this is.
     pub(super) fn add(&mut self, stored: &StoredKeyValue, map: &ClusterMap) {
-        let slot = usize::from(Slot::for_key_bytes(stored.key()).number());
-        let bytes = Charge::of(stored).under(map.release());
-        self.all.0[slot] += bytes;
+        self.all.add(stored);
         let mut scope = map.eviction_policy().scope();
         if let Ok(index) = map.namespaces().binary_search_by_key_prefix(stored.sort_key()) {
-            self.namespaces.entry(index).or_default().0[slot] += bytes;
+            self.namespaces.entry(index).or_default().add(stored);
             scope = map.namespaces().list()[index].policy.map_or(scope, |own| own.scope().min(scope));
         }
         if scope == EvictableKeyClass::All || scope == EvictableKeyClass::Expiring && stored.deadline().is_some() {
-            self.evictable.0[slot] += bytes;
+            self.evictable.add(stored);
         }
     }
 
@@ -89,14 +95,14 @@ impl Footprint {
         let shards = &target.routing.shards;
         let has_shards = shards.iter().any(|shard| shard.replicas.contains(&node));
         let held = shards.iter().filter(|shard| !has_shards || shard.replicas.contains(&node));
-        let evictable_bytes: u64 = held.map(|shard| self.evictable.of_shard(shard)).sum();
+        let evictable_bytes: u64 = held.map(|shard| self.evictable.of_shard(shard, self.release)).sum();
         self.memory_of(node).map_or(0, |it| it.lendable_bytes.min(evictable_bytes))
     }
 
     /// Returns the id and the bytes of each shard of a node.
     fn shards_of(&self, node: u32, target: &RestoreTarget) -> Vec<(u32, u64)> {
         let shards = target.routing.shards.iter().filter(|shard| shard.replicas.contains(&node));
-        shards.map(|shard| (shard.id, self.all.of_shard(shard))).collect()
+        shards.map(|shard| (shard.id, self.all.of_shard(shard, self.release))).collect()
     }
 
     /// Returns where the cluster will be full, and what it will evict.
@@ -159,7 +165,10 @@ impl Footprint {
         for (index, used) in &self.namespaces {
             let namespace = &shares.list()[*index];
             let Some(share) = namespace.quota_bytes else { continue };
-            let over = shards.iter().map(|shard| (shard.id, used.of_shard(shard))).filter(|(_, bytes)| share < *bytes);
+            let over = shards
+                .iter()
+                .map(|shard| (shard.id, used.of_shard(shard, self.release)))
+                .filter(|(_, bytes)| share < *bytes);
             let over = Vec::from_iter(over);
             if over.is_empty() {
                 continue;

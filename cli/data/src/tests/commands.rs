@@ -5,6 +5,7 @@ use std::cell::Cell;
 use futures_util::{StreamExt, stream};
 use rand::RngExt;
 use steadfast_client::api::backup::FOLLOW_PATH;
+use steadfast_client::api::units::format_size;
 use steadfast_raft::node::{NodeConfig, NodeTuning};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -129,6 +130,29 @@ fn a_restore_counts_what_the_cluster_will_borrow_under_the_backups_policy() {
         }
         sleep(Duration::from_secs(5)).await;
         assert!(16 * VALUE_BYTES as u64 <= target.status().data_bytes(), "nothing is evicted");
+    });
+}
+
+/// An archive's whole backup may date from before an upgrade, since which small keys count less.
+#[test]
+fn a_restore_counts_the_keys_of_an_earlier_release_as_the_cluster_will() {
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/0.4.0-stream");
+    let unhindered = async |_: &str, _: &FollowRequest| {};
+    let line = format!("--quiet --endpoint http://m2:7301 restore {archive}");
+    let held_bytes = Cell::new(0);
+    with_two_clusters(NodeTuning::default(), async |clusters| {
+        assert_eq!(Box::pin(run_line(clusters, &line, unhindered)).await, Ok(()));
+        held_bytes.set(clusters[1].1.status().data_bytes());
+    });
+    let settings = NodeTuning { memory_bytes_max: Some(held_bytes.get() / 2), ..NodeTuning::default() };
+    with_two_clusters(settings, async |clusters| {
+        for (line, verb) in [(line.clone(), "gets"), (format!("{line} --yes --prefix="), "would hold")] {
+            let refusal = Box::pin(run_line(clusters, &line, unhindered)).await.unwrap_err();
+            assert!(
+                refusal.contains(&format!("{verb} {}", format_size(held_bytes.get()))),
+                "{held_bytes:?}: {refusal}"
+            );
+        }
     });
 }
 

@@ -12,7 +12,7 @@ use steadfast_client::api::units::format_size;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::Feature;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
-use steadfast_codec::types::{Database, Key, Slot};
+use steadfast_codec::types::{Database, Key, ReleaseVersion, Slot};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::namespace::NamespaceTable;
 use steadfast_state::machine::StoredKeyValue;
@@ -32,6 +32,8 @@ pub(super) struct Budgets {
     pub(super) has_unknown_sizes: bool,
     /// Whether the cluster is known to divide a quota by slots under a `volatile-*` policy, as before release 0.6.
     divides_by_slots: bool,
+    /// The release by whose rules the cluster charges its keys, if it has told.
+    pub(super) release: Option<ReleaseVersion>,
 }
 
 /// The memory of a node, or a shard's share of a namespace's quota.
@@ -84,7 +86,7 @@ impl Budgets {
             budgets.push(Budget::of_node(node, shards, evicts, bytes_max, used_bytes));
         }
         let divides_by_slots = !cluster.has_feature(Feature::PinnedShares).await?;
-        let mut all = Self { budgets, divides_by_slots, ..Self::default() };
+        let mut all = Self { budgets, divides_by_slots, release: cluster.release().await?, ..Self::default() };
         for (name, namespace) in client.namespaces().await?.namespaces {
             let its_keys = |slot| RedisCall::bytes_of_prefix(slot, Database::ZERO, prefix_of(&namespace));
             let calls = shards.iter().filter_map(slot_in).filter(|_| namespace.quota_bytes.is_some()).map(its_keys);

@@ -76,7 +76,8 @@ impl PartialRestorePlan {
         let mut plan = Self { made_at: now, others: present, budgets, ..Self::default() };
         while let Some(next) = reader.read_keys(&mut backup)? {
             for stored in next.keys.iter().filter(|it| selection.has(it, now)) {
-                let bytes = Charge::of(stored).under(reader.meta().cluster_map().release());
+                let bytes =
+                    Charge::of(stored).under(plan.budgets.release.unwrap_or(reader.meta().cluster_map().release()));
                 plan.add(stored, bytes, selection.if_absent)?;
             }
         }
