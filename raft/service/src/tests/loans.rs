@@ -29,6 +29,7 @@ const OWN_BYTES: u64 = 4 * MIB;
 const LENDABLE_BYTES: u64 = 2 * MIB;
 /// The process aims at 11 MiB, and has nothing left for writes at 15.
 const LIMIT_BYTES: u64 = 16 * MIB;
+const FILLED_KEYS: usize = 160;
 
 thread_local! {
     static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
@@ -70,12 +71,19 @@ async fn start_full_cache(fabric: &SimNetwork, policy: EvictionPolicy) -> Vec<Si
 /// Offers twice `memory_max`. Returns how many writes were refused.
 async fn fill(host: &SimHost, prefix: &str) -> usize {
     let mut refused = 0;
-    for number in 0..160 {
+    for number in 0..FILLED_KEYS {
         refused += usize::from(put(host, &format!("{prefix} {number}"), vec![7; 52_000].into(), None).await.is_err());
         sleep(Duration::from_millis(20)).await;
     }
     sleep(Duration::from_secs(2)).await;
     refused
+}
+
+/// Deletes what [`fill`] has stored.
+async fn empty(host: &SimHost, prefix: &str) {
+    for number in 0..FILLED_KEYS {
+        call(host, &["DEL", &format!("{prefix} {number}")]).await.expect("all are up");
+    }
 }
 
 pub(super) async fn become_standby(host: &SimHost) {
@@ -109,6 +117,33 @@ fn a_cache_borrows_gives_back_without_refusing_a_write_and_borrows_again() {
         assert_eq!(fill(&hosts[2], "third").await, 0);
         assert!((57..=60).contains(&tenths_of_mib(&hosts[0])), "{}", tenths_of_mib(&hosts[0]));
         assert_replicas_equal(&hosts).await;
+    });
+}
+
+/// A stream's mark or a backup retains the keys of a flush for a while, and a restore may follow at once.
+#[test]
+fn a_cache_that_has_nothing_to_give_back_keeps_its_limit() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        empty(&hosts[0], "first").await;
+        RESIDENT_BYTES.set(LIMIT_BYTES);
+        sleep(Duration::from_secs(20)).await;
+        RESIDENT_BYTES.set(0);
+        assert_eq!(fill(&hosts[0], "restored").await, 0);
+        assert!((57..=60).contains(&tenths_of_mib(&hosts[0])), "{}", tenths_of_mib(&hosts[0]));
+    });
+}
+
+#[test]
+fn a_cache_has_its_own_memory_back_as_soon_as_the_process_has_room() {
+    with_hosts(0, |_, fabric| async move {
+        let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+        RESIDENT_BYTES.set(LIMIT_BYTES);
+        sleep(Duration::from_secs(60)).await;
+        assert!(tenths_of_mib(&hosts[0]) <= 30, "{}", tenths_of_mib(&hosts[0]));
+        RESIDENT_BYTES.set(0);
+        assert_eq!(fill(&hosts[0], "second").await, 0);
+        assert!((38..=42).contains(&tenths_of_mib(&hosts[0])), "{}", tenths_of_mib(&hosts[0]));
     });
 }
 
@@ -156,8 +191,11 @@ fn a_replica_that_catches_up_has_nothing_evicted_for_keys_that_are_gone_already(
         assert_eq!(set.await, Ok(true));
         sleep(Duration::from_secs(10)).await;
         SHORT_HOST.set(Some(follower));
-        sleep(Duration::from_secs(2)).await;
+        fill(leader, "first").await;
+        empty(leader, "first").await;
+        sleep(Duration::from_secs(10)).await;
         assert_eq!(slow.capacity.bytes_max(), Some(OWN_BYTES));
+        let evicted = leader.node.status().removed_key_counts().evicted;
 
         // Beside a clone, the follower pauses for 50 ms after each write. It is over its limit from the 81st on.
         let replica = slow.get(SHARD).expect("every host has one");
@@ -172,7 +210,7 @@ fn a_replica_that_catches_up_has_nothing_evicted_for_keys_that_are_gone_already(
 
         sleep(Duration::from_secs(10)).await;
         SHORT_HOST.set(None);
-        assert_eq!(leader.node.status().removed_key_counts().evicted, 0);
+        assert_eq!(leader.node.status().removed_key_counts().evicted, evicted);
     });
 }
 
@@ -273,8 +311,7 @@ fn a_node_keeps_its_loan_for_a_learner_longer_than_for_a_voter() {
 fn a_replica_that_lags_keeps_its_node_from_making_room_neither_for_long_nor_against_a_request() {
     for (wanted_bytes, seconds) in [(0, 10), (MIB, 1)] {
         with_hosts(0, move |_, fabric| async move {
-            let hosts = start_lending_hosts(&fabric).await;
-            bootstrap_with_policy(&hosts, EvictionPolicy::AllKeysLru).await;
+            let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
             sleep(Duration::from_secs(10)).await;
             let shard = shard_of(&hosts, TAG);
             let leader = leader_of(&hosts, shard);

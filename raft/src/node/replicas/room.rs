@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   above the aim   wait for the snapshot in progress --> defragment --> take back the cache's loan --> defragment
-//!   below the aim   lend again, slowly
+//!   below the aim   return the cache's own memory at once --> lend again, slowly
 //! ```
 //!
 //! The size of the process is judged only between snapshots. What a snapshot keeps alive goes with it, and evicting
@@ -77,6 +77,7 @@ impl LocalReplicas {
                     tolerated = (Instant::now(), 0);
                 }
                 if has_room {
+                    self.capacity.return_own_memory(excess_bytes.unsigned_abs() - 2 * step_bytes);
                     let part = u128::from(limit_bytes) * interval.as_millis() / REGROWTH_TIME.as_millis();
                     self.capacity.raise_limit_by(u64::try_from(part).unwrap_or(limit_bytes));
                 } else if 0 < excess_bytes && (tolerated.0 <= Instant::now() || tolerated.1 < excess_bytes) {

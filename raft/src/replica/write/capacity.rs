@@ -90,12 +90,17 @@ impl NodeMemoryCapacity {
 
     /// Has a cache give back `bytes`, as far as it has borrowed them.
     pub(crate) fn take_back(&self, bytes: u64) {
-        self.0.loan.lower_to(self.used_bytes().saturating_sub(bytes));
+        self.0.loan.take_back(self.used_bytes(), bytes);
     }
 
     /// Has a cache give up a little of its own memory.
     pub(crate) fn lower_limit_by_a_step(&self) {
-        self.0.loan.force_down_to(self.used_bytes() - self.used_bytes() / FREE_MEMORY_DIVISOR);
+        self.0.loan.force_back(self.used_bytes(), self.used_bytes() / FREE_MEMORY_DIVISOR);
+    }
+
+    /// Lets a cache that has given up some of its own memory grow by `bytes` of it again.
+    pub(crate) fn return_own_memory(&self, bytes: u64) {
+        self.0.loan.return_own(self.used_bytes().saturating_add(bytes));
     }
 
     pub(crate) fn raise_limit_by(&self, bytes: u64) {

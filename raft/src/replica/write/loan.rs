@@ -69,14 +69,27 @@ impl CacheLoan {
         self.limit_bytes.load(Relaxed).min(self.ceiling_bytes()).min(returnable_bytes)
     }
 
-    /// Takes back what the cache has borrowed beyond `bytes`.
-    pub(super) fn lower_to(&self, bytes: u64) {
-        self.limit_bytes.fetch_min(bytes.max(self.own_bytes), Relaxed);
+    /// Takes back `bytes` from a cache of `used_bytes`, as far as it has borrowed them.
+    pub(super) fn take_back(&self, used_bytes: u64, bytes: u64) {
+        self.shrink(used_bytes, bytes, self.own_bytes);
     }
 
-    /// Lowers the limit even below `memory_max`.
-    pub(super) fn force_down_to(&self, bytes: u64) {
-        self.limit_bytes.fetch_min(bytes.max(self.own_bytes - self.own_bytes / SHORTFALL_DIVISOR), Relaxed);
+    /// Does the same, even below `memory_max`.
+    pub(super) fn force_back(&self, used_bytes: u64, bytes: u64) {
+        self.shrink(used_bytes, bytes, self.own_bytes - self.own_bytes / SHORTFALL_DIVISOR);
+    }
+
+    /// A cache that has nothing to give keeps its limit. After a flush, the process is large with keys that will soon be
+    /// freed, and a lower limit would only evict those that come next.
+    fn shrink(&self, used_bytes: u64, bytes: u64, floor_bytes: u64) {
+        if floor_bytes < used_bytes {
+            self.limit_bytes.fetch_min(used_bytes.saturating_sub(bytes).max(floor_bytes), Relaxed);
+        }
+    }
+
+    /// Lets the cache hold `bytes`, as far as they are its own.
+    pub(super) fn return_own(&self, bytes: u64) {
+        self.limit_bytes.fetch_max(bytes.min(self.own_bytes), Relaxed);
     }
 
     pub(super) fn raise_by(&self, bytes: u64) {
@@ -97,9 +110,9 @@ mod tests {
         assert_eq!(loan.bytes_max(), 450);
         loan.set_evictable_bytes(500);
         assert_eq!(loan.bytes_max(), 600);
-        loan.lower_to(0);
+        loan.take_back(600, 999);
         assert_eq!(loan.bytes_max(), 400);
-        loan.force_down_to(0);
+        loan.force_back(400, 999);
         assert_eq!(loan.bytes_max(), 300);
         loan.raise_by(999);
         assert_eq!(loan.bytes_max(), 600);
