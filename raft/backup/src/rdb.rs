@@ -9,6 +9,7 @@ use steadfast_lua::library::check_loads_in_redis;
 use steadfast_rdb::RdbFileWriter;
 use steadfast_state::commands::key::dump::serialize::{FieldDeadlines, RdbValue};
 use steadfast_state::machine::StoredKeyValue;
+use steadfast_state::values::bucket::BUCKET_FLAGS;
 use steadfast_state::values::collection::{Collection, KeyContent};
 use steadfast_sys::clock::{Clock, SystemClock};
 
@@ -125,15 +126,13 @@ impl RdbConverter {
                 left_out
                     .add_other("the expiry times of fields, which take --for redis or --for valkey, in", stored.key());
             }
-            KeyContent::Value(value) if value.metadata().flags != 0 => {
+            KeyContent::Value(value) if ![0, BUCKET_FLAGS].contains(&value.metadata().flags) => {
                 left_out.add_other("memcached's flags of", stored.key())
             }
             KeyContent::Collection(_) | KeyContent::Value(_) => {}
         }
-        if let KeyContent::Collection(collection) = &mut content
-            && shift_ms != 0
-        {
-            collection.shift_times(shift);
+        if shift_ms != 0 {
+            content.shift_times(shift);
         }
         let value = RdbValue { content: &content, field_deadlines };
         let deadline_ms = stored.deadline().map(|it| shift(it).0);

@@ -66,10 +66,8 @@ fn a_merge_of_shards_with_different_clocks_keeps_the_time_that_is_left() {
     });
 }
 
-// See Known faults: a bucket's value is a time, which a merge cannot tell from other strings.
 #[test]
-#[should_panic(expected = "a merge refills no bucket")]
-fn known_fault_a_merge_of_shards_with_different_clocks_refills_buckets() {
+fn a_bucket_keeps_its_tokens_when_it_is_copied_or_merged_across_different_clocks() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_five(&fabric, 6, 3_600_000).await;
         let is_ahead = |shard| hosts_of(&hosts, shard).is_superset(&[0, 1].into());
@@ -79,12 +77,23 @@ fn known_fault_a_merge_of_shards_with_different_clocks_refills_buckets() {
         for bucket in &buckets {
             call(&hosts[0], &["RATELIMIT", bucket, "1", "1", "600000"]).await.unwrap();
         }
-        hosts[0].run_change(&Merge { shards }).await;
-        for bucket in &buckets {
+        let assert_empty = async |bucket: &str| {
             let Ok(RedisReply::List(reply)) = call(&hosts[0], &["RATELIMIT", bucket, "1", "1", "600000"]).await else {
                 panic!("the bucket cannot be used");
             };
-            assert_eq!(reply[0], RedisReply::Integer(0), "a merge refills no bucket");
+            assert!(matches!(reply[..], [_, _, RedisReply::Integer(570_000..=600_000)]), "{bucket}: {reply:?}");
+        };
+        for (from, to) in [(0, 1), (1, 0)] {
+            let copy = key_on(&hosts, shards[to], "copy");
+            call(&hosts[0], &["COPY", &buckets[from], &copy]).await.unwrap();
+            assert_empty(&copy).await;
+        }
+        // A bucket's time is not its expiry time.
+        call(&hosts[0], &["PERSIST", &buckets[0]]).await.unwrap();
+        call(&hosts[0], &["EXPIRE", &buckets[1], "7200"]).await.unwrap();
+        hosts[0].run_change(&Merge { shards }).await;
+        for bucket in &buckets {
+            assert_empty(bucket).await;
         }
     });
 }

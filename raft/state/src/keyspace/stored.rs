@@ -11,6 +11,7 @@ use triomphe::Arc;
 use crate::entry::session::SessionId;
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::values::bloom::Bloom;
+use crate::values::bucket;
 use crate::values::collection::{Collection, KeyContent, ReportedValue, ValueType};
 use crate::values::hash::Hash;
 use crate::values::list::List;
@@ -379,6 +380,12 @@ impl StoredKeyValue {
             collection.shift_times(shift);
             let lifetime = Lifetime { deadline, owner: self.owner() };
             return Some(Self::pack_if_small(self.sort_key(), collection, self.revision(), lifetime));
+        }
+        let string = self.as_string();
+        if let Some(bucket) = string.and_then(|it| bucket::with_shifted_time(it.value_bytes(), it.metadata(), shift)) {
+            let value = FlatValue::String(bucket.as_bytes(), bucket.metadata());
+            let lifetime = Lifetime { deadline, owner: self.owner() };
+            return Some(Self::Flat(StoredString::new(self.sort_key(), value, self.revision(), lifetime)));
         }
         let mut copy = deadline.map(|_| self.clone())?;
         copy.set_deadline(deadline, self.revision());

@@ -387,6 +387,18 @@ impl KeyContent {
         }
     }
 
+    /// Replaces every log time that the content holds. `shift` must keep their order.
+    pub fn shift_times(&mut self, shift: impl Fn(LogTime) -> LogTime) {
+        match self {
+            Self::Value(value) => {
+                if let Some(shifted) = super::bucket::with_shifted_time(value.as_bytes(), value.metadata(), shift) {
+                    *value = shifted;
+                }
+            }
+            Self::Collection(collection) => collection.shift_times(shift),
+        }
+    }
+
     pub fn kind(&self) -> ValueType {
         match self {
             Self::Value(_) => ValueType::String,

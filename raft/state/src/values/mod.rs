@@ -1,6 +1,7 @@
 //! The types of values, as they are stored. What commands do with them is in [`crate::commands`].
 
 pub mod bloom;
+pub mod bucket;
 pub mod collection;
 pub(crate) mod edit;
 pub mod hash;

@@ -502,9 +502,7 @@ impl ExpiringValue {
             return self;
         }
         let shift = |time: LogTime| LogTime(time.0.saturating_add_signed(offset_ms).clamp(1, i64::MAX.cast_unsigned()));
-        if let KeyContent::Collection(collection) = &mut self.content {
-            collection.shift_times(shift);
-        }
+        self.content.shift_times(shift);
         Self { deadline: self.deadline.map(shift), ..self }
     }
 

@@ -1,8 +1,6 @@
-//! `RATELIMIT`: a token bucket, as the generic cell rate algorithm. Its key holds one number: the log time, in
-//! nanoseconds, at which the bucket is full again. It expires then.
+//! `RATELIMIT`: a token bucket, as the generic cell rate algorithm. Its key expires when the [bucket] is full again.
 
-use bytes::Bytes;
-use steadfast_codec::types::{LogTime, Value};
+use steadfast_codec::types::LogTime;
 
 use crate::commands::args::{RedisArgParser, parse_integer};
 use crate::commands::cost::CommandCost;
@@ -10,8 +8,8 @@ use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
+use crate::values::bucket::{self, NS_PER_MS};
 
-const NS_PER_MS: u64 = 1_000_000;
 /// The longest time in which a rate limit's token bucket may refill: ten years, so that times fit into 63 bits.
 const REFILL_NS_MAX: u64 = 10 * 365 * 24 * 60 * 60 * 1_000 * NS_PER_MS;
 
@@ -40,7 +38,7 @@ pub(crate) const RATELIMIT: CommandSpec = CommandSpec {
             if wait_ns == 0 && 0 < cost {
                 debt_ns += cost * token_ns;
                 let full_at_ns = now_ns.saturating_add(debt_ns);
-                let value = Value::try_from(Bytes::from(full_at_ns.to_string()))?;
+                let value = bucket::encode(full_at_ns, edit.release());
                 let deadline = LogTime(full_at_ns.div_ceil(NS_PER_MS));
                 edit.set_event_name("SET").put_and_report_if_existed(&key, &value, Some(deadline));
             }

@@ -1,0 +1,29 @@
+//! The token bucket of `RATELIMIT`: a string with the log time, in nanoseconds, at which the bucket is full again.
+
+use bytes::Bytes;
+use steadfast_codec::types::{LogTime, ReleaseVersion, Value, ValueMetadata};
+
+pub(crate) const NS_PER_MS: u64 = 1_000_000;
+
+/// The flags that tell a bucket from other strings, since its time must move with its shard's clock. Its expiry time
+/// cannot stand in for that time, because clients may change it.
+pub const BUCKET_FLAGS: u32 = u32::from_be_bytes(*b"rate");
+
+pub(crate) fn encode(full_at_ns: u64, release: ReleaseVersion) -> Value {
+    let flags = if release < ReleaseVersion::V0_6 { 0 } else { BUCKET_FLAGS };
+    let value = Value::try_from(Bytes::from(full_at_ns.to_string())).expect("a number is short");
+    value.with_metadata(ValueMetadata { flags, ..ValueMetadata::default() })
+}
+
+/// Returns the bucket with its time replaced. `None`: the string is no bucket.
+pub(crate) fn with_shifted_time(
+    bytes: &[u8],
+    metadata: ValueMetadata,
+    shift: impl Fn(LogTime) -> LogTime,
+) -> Option<Value> {
+    let text = Some(bytes).filter(|_| metadata.flags == BUCKET_FLAGS)?;
+    let full_at_ns: u64 = str::from_utf8(text).ok()?.parse().ok()?;
+    let whole_ns = shift(LogTime(full_at_ns / NS_PER_MS)).0.saturating_mul(NS_PER_MS);
+    let full_at_ns = whole_ns.saturating_add(full_at_ns % NS_PER_MS).min(i64::MAX.cast_unsigned());
+    Some(encode(full_at_ns, ReleaseVersion::LATEST).with_metadata(metadata))
+}
