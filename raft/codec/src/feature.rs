@@ -223,6 +223,8 @@ features! {
         RecordedPolls,
         /// A user's rules allow or deny single subcommands.
         SubcommandRules,
+        /// A batch names the least that an item of its replies counts as.
+        WeighedReplyItems,
     ],
 }
 

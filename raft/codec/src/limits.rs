@@ -160,6 +160,8 @@ pub const CALL_ARGS_MAX: usize = 1 << 14;
 pub const REPLY_BYTES_MAX: usize = SCAN_PAGE_BYTES_MAX;
 /// Most reply bytes of a write that has exceeded `REPLY_BYTES_MAX`: 64 MiB of strings, and their lengths.
 pub const LARGE_REPLY_BYTES_MAX: usize = 72 << 20;
+/// About what a short item of a reply takes in memory, and so the least that it counts as at the first attempt.
+pub const REPLY_ITEM_BYTES: u8 = 64;
 /// Bytes at which a page of a streamed reply ends.
 pub const REPLY_PAGE_BYTES: usize = 128 << 10;
 /// Most collection items that a read visits before it is paged. A write, which runs in the background if it is long,

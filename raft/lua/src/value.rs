@@ -81,7 +81,8 @@ pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<Re
     let has_all_types = running.stage.borrow().release().has(Feature::LuaResp3);
     let bytes_left = limits::REPLY_BYTES_MAX.max(running.stage.borrow().reply_bytes_max());
     let depth_max = running.stage.borrow().reply_depth_max();
-    LuaToRedisReplyConverter { running, has_all_types, bytes_left }.convert(value, depth_max)
+    let item_bytes_min = running.stage.borrow().item_bytes_min().into();
+    LuaToRedisReplyConverter { running, has_all_types, bytes_left, item_bytes_min }.convert(value, depth_max)
 }
 
 /// A reply being built. A shared table is counted once per reference.
@@ -90,6 +91,7 @@ struct LuaToRedisReplyConverter<'a> {
     /// Whether the release that the script runs under has booleans, big numbers and verbatim text in replies.
     has_all_types: bool,
     bytes_left: usize,
+    item_bytes_min: usize,
 }
 
 impl LuaToRedisReplyConverter<'_> {
@@ -106,7 +108,7 @@ impl LuaToRedisReplyConverter<'_> {
             Value::Boolean(true) => RedisReply::Integer(1),
             _ => RedisReply::Nil,
         };
-        self.charge_bytes(output.approx_bytes())?;
+        self.charge_bytes(output.approx_bytes().max(self.item_bytes_min))?;
         Ok(output)
     }
 
@@ -121,7 +123,7 @@ impl LuaToRedisReplyConverter<'_> {
         let too_deep = || Failure::limit_exceeded("the answer of the script has too many tables in tables");
         let depth = depth.checked_sub(1).ok_or_else(too_deep)?;
         self.running.check_limits(0).map_err(failed)?;
-        self.charge_bytes(RedisReply::List(Vec::new()).approx_bytes())?;
+        self.charge_bytes(RedisReply::List(Vec::new()).approx_bytes().max(self.item_bytes_min))?;
         let field = |name: &str| table.raw_get::<Value>(name).map_err(failed);
         let text = |text: &LuaString| text.to_string_lossy();
         if let Value::String(why) = field("err")? {

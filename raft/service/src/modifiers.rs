@@ -279,7 +279,7 @@ impl Node {
     pub(super) fn count_idempotency_record(&self, request: &WriteRequest, result: &WriteResult) {
         let is_recorded = request.modifiers().idempotency.is_some() && !matches!(result, WriteResult::Aborted { .. });
         if is_recorded && let Ok(user) = self.record_owner() {
-            let bytes = RECORD_OVERHEAD_BYTES + result.approx_bytes();
+            let bytes = RECORD_OVERHEAD_BYTES + result.weighed_bytes(0);
             self.inner.idempotency_shares.count(user, bytes as u64, self.tuning().idempotency_ttl);
         }
     }

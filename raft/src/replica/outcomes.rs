@@ -170,7 +170,7 @@ impl SenderOutcomes {
 }
 
 fn approx_bytes(result: Option<&AppliedResult>) -> usize {
-    size_of::<AppliedResult>() + result.map_or(0, |(result, ..)| result.approx_bytes())
+    size_of::<AppliedResult>() + result.map_or(0, |(result, ..)| result.weighed_bytes(limits::REPLY_ITEM_BYTES))
 }
 
 #[cfg(test)]

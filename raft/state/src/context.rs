@@ -26,6 +26,8 @@ const VALUE_BYTES_PER_REPEAT: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandContext {
     pub reply_bytes_max: usize,
+    /// The least that an item within a reply counts as.
+    pub item_bytes_min: u8,
     /// Most collection items that the call may visit.
     pub visits_max: usize,
     /// Most reply bytes that the call may build before exceeding its work budget. Applies only to unlogged reads.
@@ -40,6 +42,7 @@ impl CommandContext {
         let (reply_bytes_max, visits_max) = (limits::REPLY_BYTES_MAX, limits::VISITS_MAX);
         Self {
             reply_bytes_max,
+            item_bytes_min: 0,
             visits_max,
             built_bytes_max: usize::MAX,
             value_bytes_max: limits::LARGE_VALUE_BYTES_MAX,
@@ -65,7 +68,8 @@ impl CommandContext {
     }
 
     pub(crate) fn reply_budget(self) -> ReplyBudget {
-        ReplyBudget { left: self.reply_bytes_max, left_to_build: self.built_bytes_max, counts_memory: false }
+        let Self { reply_bytes_max: left, built_bytes_max: left_to_build, item_bytes_min, .. } = self;
+        ReplyBudget { left, left_to_build, item_bytes_min, counts_memory: false }
     }
 
     /// Returns the context of the first command of a request with this `mode`.
@@ -85,12 +89,18 @@ impl CommandContext {
         let reply_bytes_max = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
         let visits_max = usize::try_from(batch.visits_max).unwrap_or(usize::MAX);
         let value_bytes_max = limits::VALUE_BYTES_MAX.max(batch.value_bytes_max as usize);
-        Self { reply_bytes_max, visits_max, built_bytes_max: usize::MAX, value_bytes_max, seed: batch.seed }
+        let BatchExecutionContext { item_bytes_min, seed, .. } = *batch;
+        Self { reply_bytes_max, item_bytes_min, visits_max, built_bytes_max: usize::MAX, value_bytes_max, seed }
     }
 
     /// Returns the next call's context, with this reply budget.
     pub(crate) fn for_next_call(self, reply_bytes_max: usize) -> Self {
         Self { reply_bytes_max, seed: SeededRng::new(self.seed).next_u64(), ..self }
+    }
+
+    /// Returns the reply budget that is left after `reply`.
+    pub(crate) fn bytes_left_after(self, reply: &RedisReply) -> usize {
+        self.reply_bytes_max.saturating_sub(reply.weighed_bytes(self.item_bytes_min))
     }
 }
 
@@ -171,6 +181,7 @@ impl ItemVisitBudget<'_> {
 pub(crate) struct ReplyBudget {
     left: usize,
     left_to_build: usize,
+    item_bytes_min: u8,
     /// Whether the budget bounds the reply's own memory instead of its length: the keyspace shares long strings.
     pub(crate) counts_memory: bool,
 }
@@ -178,8 +189,20 @@ pub(crate) struct ReplyBudget {
 impl ReplyBudget {
     /// Charges a part of the reply. If it does not fit, the error suggests `instead`.
     pub(crate) fn charge_reply(&mut self, part: RedisReply, instead: &str) -> Result<RedisReply, Failure> {
-        self.charge_bytes(part.approx_bytes(), instead)?;
+        self.charge_bytes(self.price_of(&part), instead)?;
         Ok(part)
+    }
+
+    /// Returns what a part of the reply is charged.
+    pub(crate) fn price_of(self, part: &RedisReply) -> usize {
+        part.weighed_bytes(self.item_bytes_min).max(self.item_bytes_min.into())
+    }
+
+    /// Returns a whole reply if it fits. An error always fits.
+    pub(crate) fn check(self, reply: RedisReply) -> Result<RedisReply, Failure> {
+        let is_error = matches!(reply, RedisReply::Failed(_) | RedisReply::Error(_));
+        let fits = reply.weighed_bytes(self.item_bytes_min) <= self.left || is_error;
+        if fits { Ok(reply) } else { Err(limit::REPLIES_TOO_LARGE) }
     }
 
     pub(crate) fn charge_bytes(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {

@@ -250,7 +250,7 @@ impl IdempotencyRecord {
                 || request.as_session_command().is_some_and(|it| Some(ReleaseVersion::V0_5) <= it.release);
             let slot = is_slotted.then(|| Slot::for_key_bytes(request.record_key()));
             let is_kept =
-                ReleaseVersion::V0_6 <= release || result.approx_bytes() <= limits::IDEMPOTENCY_REPLY_BYTES_MAX;
+                ReleaseVersion::V0_6 <= release || result.weighed_bytes(0) <= limits::IDEMPOTENCY_REPLY_BYTES_MAX;
             let result = if is_kept { encode_for_replay(result) } else { Bytes::new() };
             Self { id, deadline, sequence, fingerprint, revision, log_time, result, slot }
         })

@@ -130,6 +130,35 @@ fn unread_responses_stay_within_256_mib() {
 
 #[test]
 #[ignore = "needs an optimised server: .ci/all memory"]
+fn replies_of_many_short_items_stay_within_the_limit() {
+    const RETURN_40_TIMES: &str =
+        "local all, list = {}, redis.call('LRANGE', KEYS[1], 0, -1) for n = 1, 40 do all[n] = list end return all";
+    for (limit_mib, shards) in [(256, 1), (256, 6), (1_024, 1)] {
+        let limited = LimitedCluster::start(limit_mib, shards, "noeviction");
+        let connect = || RedisTextClient::connect(limited.ports.redis.port());
+        let push = |list: u64| commands::words(&format!("RPUSH list:{list}{}", " 1".repeat(10_000)));
+        run_pipeline(&mut connect(), &(0..6 * 20).map(|number| push(number % 6)).collect::<Vec<_>>());
+        let transaction = |lists: u64| {
+            let reads = (0..lists).map(|number| format!("LRANGE list:{} 0 -1", number % 6));
+            let lines = ["MULTI".to_owned()].into_iter().chain(reads).chain(["EXEC".to_owned()]);
+            lines.map(|line| commands::words(&line)).collect::<Vec<_>>()
+        };
+        let script = vec![["EVAL", RETURN_40_TIMES, "1", "list:0"].map(str::to_owned).to_vec()];
+        for (name, clients, pipeline) in
+            [("a transaction", 2, transaction(40)), ("a script", 2, script), ("many clients", CLIENTS, transaction(1))]
+        {
+            thread::scope(|scope| {
+                (0..clients).for_each(|_| drop(scope.spawn(|| run_pipeline(&mut connect(), &pipeline))));
+            });
+            let peaks_mib: Vec<_> = limited.cluster.nodes.iter().map(|it| it.memory_bytes("VmHWM") >> 20).collect();
+            println!("{shards} shards, {name}: peaks of {peaks_mib:?} MiB under a limit of {limit_mib} MiB");
+            assert!(peaks_mib.iter().all(|peak| *peak < limit_mib), "{peaks_mib:?}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs an optimised server: .ci/all memory"]
 fn the_other_shapes_stay_within_their_limits() {
     check_peak(256, 1, "allkeys-lru");
     check_peak(256, 6, "noeviction");

@@ -18,6 +18,7 @@ use steadfast_codec::types::{Database, ShardId, Slot};
 use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::replica::read::paged::PagedQuery;
+use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::commands::key::exists::KEYVERSION;
@@ -37,6 +38,9 @@ use crate::node_groups::CoveredShard;
 
 /// Most writes of a node that run at the same time with a raised limit on their replies.
 const LARGE_WRITES_MAX: usize = 2;
+/// The most memory that a short item of a write's reply takes at a node: as applied, as kept for a failover, as
+/// forwarded, and as encoded for the client.
+const ITEM_PEAK_BYTES: u64 = 160;
 /// Pause between checks whether clients have read enough of their large replies for another to be built.
 const UNREAD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -91,8 +95,8 @@ impl<'a> KeysHandle<'a> {
         Arc::clone(&self.inner.large_replies.unread_bytes)
     }
 
-    /// Waits for one of the node's few turns for writes with large replies, and raises the limit on a batch's replies.
-    /// The turn must be held while the batch runs.
+    /// Waits for one of the node's few turns for writes with large replies, and raises the limit on a batch's replies:
+    /// to as many items as the node has memory for. The turn must be held while the batch runs.
     pub(super) async fn allow_large_reply(
         self,
         batch: &mut WriteRequest,
@@ -114,6 +118,12 @@ impl<'a> KeysHandle<'a> {
             let bytes_max = limits::LARGE_REPLY_BYTES_MAX
                 .max(self.node.commands().request_limits().value_bytes_max + limits::REPLY_BYTES_MAX);
             options.output_bytes_max = u32::try_from(recorded_bytes_max.unwrap_or(bytes_max)).expect("some MiB");
+            if 0 < options.item_bytes_min {
+                let free_bytes = MemoryHeadroom(self.inner.ctx.io.memory).bytes_for_replies();
+                let items_max = free_bytes / (LARGE_WRITES_MAX as u64 * ITEM_PEAK_BYTES);
+                let item_bytes = u64::from(options.output_bytes_max).div_ceil(items_max.max(1));
+                options.item_bytes_min = u8::try_from(item_bytes).unwrap_or(u8::MAX);
+            }
         }
         Ok(turn)
     }

@@ -214,6 +214,11 @@ impl<'a> KeysHandle<'a> {
             may_cross_shards,
             reports_reads,
             reported_calls,
+            item_bytes_min: if self.node.cluster_has(Feature::WeighedReplyItems) {
+                limits::REPLY_ITEM_BYTES
+            } else {
+                0
+            },
             ..self.new_batch_context()
         };
         // The log would not have these, and a leader must not run scripts by other rules than it logs.

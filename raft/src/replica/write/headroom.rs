@@ -151,6 +151,14 @@ impl MemoryHeadroom {
         self.0.map_or(usize::MAX, |memory| share(memory).max(steadfast_lua::GROWTH_STEP_BYTES))
     }
 
+    /// Returns how much the large replies of writes may take: what is left for writes, and at least what the node aims
+    /// to leave free in all.
+    pub fn bytes_for_replies(self) -> u64 {
+        self.0.map_or(u64::MAX, |memory| {
+            usable_bytes(memory).max(write_room_bytes(memory) + memory.limit_bytes / RESERVE_DIVISOR)
+        })
+    }
+
     /// Returns this headroom, or none if `data_bytes_max` alone can take the process to its limit: whoever has set
     /// that has been warned, and wants the data to be stored.
     pub fn unless_overcommitted(self, data_bytes_max: Option<u64>) -> Self {

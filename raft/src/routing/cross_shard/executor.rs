@@ -311,7 +311,7 @@ fn run_requests(
     for request in requests {
         let before = shards.written_bytes();
         let result = shards.run_request(request, &mut runner.for_batch(trial.cloned()));
-        reply_bytes += result.as_ref().map_or(0, WriteResult::approx_bytes);
+        reply_bytes += result.as_ref().map_or(0, |it| it.weighed_bytes(limits::REPLY_ITEM_BYTES));
         let executed = ExecutedRequest { result, has_written: before < shards.written_bytes() };
         let is_lost = executed.has_lost_workspace();
         results.push(executed);

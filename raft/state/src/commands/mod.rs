@@ -66,7 +66,7 @@ use args::{CommandArity, ReadReply, RedisArgParser, WriteReply};
 use cost::CommandCost;
 pub use run::ReadAttempt;
 use run::run_read_call;
-pub(crate) use run::{check_reply_size, run_call, run_read_calls};
+pub(crate) use run::{run_call, run_read_calls};
 use script::ScriptScratchKeyspace;
 
 use crate::keyspace::Keyspace;

@@ -330,7 +330,7 @@ fn run_command(
         }
         KeyCommand::Call(call) => {
             let output = run_call(call, keyspace, changes, *context);
-            *context = context.for_next_call(room.saturating_sub(output.approx_bytes()));
+            *context = context.for_next_call(context.bytes_left_after(&output));
             KeyCommandResult::Output(output)
         }
     })

@@ -7,7 +7,7 @@ use super::args::{CommandTarget, RedisArgParser};
 use super::{CommandHandler, CommandSpec};
 use crate::context::CommandContext;
 use crate::entry::call::{RedisCall, RedisReply};
-use crate::failure::{Failure, FailureKind};
+use crate::failure::FailureKind;
 use crate::keyspace::lookups::{KeyLookups, LookupKind};
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView, KeyspaceWriteView};
 use crate::limit;
@@ -80,7 +80,7 @@ pub(crate) fn run_call(
     if !call.is_write() {
         let view = keyspace.read_view(keyspace.now(), context).noting(&changes.lookups, call.lookup_kind());
         let output = run_read_call(call, &view);
-        return check_reply_size(output, context.reply_bytes_max).unwrap_or_else(RedisReply::from);
+        return context.reply_budget().check(output).unwrap_or_else(RedisReply::from);
     }
     if let Err(why) = keyspace.check_trial_limit(0) {
         return why.into();
@@ -123,16 +123,10 @@ fn write_or_undo_if_reply_too_big(
     let mut start = keyspace.savepoint(changes);
     call.stored_keys().for_each(|key| start.undo.save(keyspace, &key));
     let output = run_write_call(call, keyspace.begin_write(changes, context));
-    check_reply_size(output, context.reply_bytes_max).unwrap_or_else(|failure| {
+    context.reply_budget().check(output).unwrap_or_else(|failure| {
         keyspace.roll_back_to(start, changes);
         failure.into()
     })
-}
-
-/// Returns a reply if it fits in `bytes_max`. An error always fits.
-pub(crate) fn check_reply_size(output: RedisReply, bytes_max: usize) -> Result<RedisReply, Failure> {
-    let fits = output.approx_bytes() <= bytes_max || matches!(output, RedisReply::Failed(_) | RedisReply::Error(_));
-    if fits { Ok(output) } else { Err(limit::REPLIES_TOO_LARGE) }
 }
 
 fn run_write_call(call: &RedisCall, edit: KeyspaceWriteView<'_>) -> RedisReply {

@@ -299,20 +299,28 @@ impl RedisReply {
 
     #[inline]
     pub fn approx_bytes(&self) -> usize {
+        self.weighed_bytes(0)
+    }
+
+    /// Returns about the reply's length, where each item within it counts as at least `item_bytes_min`.
+    #[inline]
+    pub fn weighed_bytes(&self, item_bytes_min: u8) -> usize {
+        let item = |it: &Self| it.weighed_bytes(item_bytes_min).max(item_bytes_min.into());
         match self {
             Self::Nil | Self::NilList | Self::Done | Self::Integer(_) | Self::Boolean(_) => 9,
             Self::Bytes(bytes) | Self::Verbatim(bytes) => 5 + bytes.len(),
-            Self::List(list) | Self::Set(list) => 5 + list.iter().map(Self::approx_bytes).sum::<usize>(),
+            Self::List(list) | Self::Set(list) => 5 + list.iter().map(item).sum::<usize>(),
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Named(pairs) => {
-                5 + pairs.iter().map(|(a, b)| a.approx_bytes() + b.approx_bytes()).sum::<usize>()
+                5 + pairs.iter().map(|(a, b)| item(a) + item(b)).sum::<usize>()
             }
             Self::Failed(failure) => 5 + failure.text_len(),
             Self::Error(text) | Self::Number(text) | Self::BigNumber(text) => 5 + text.len(),
             Self::Status(text) => 5 + text.len(),
-            Self::WithCalls(reply, report) => 1 + reply.approx_bytes() + report.encoded_len(),
-            Self::WithReads(reply, keys) => 1 + reply.approx_bytes() + keys.encoded_len(),
+            Self::WithCalls(reply, report) => 1 + reply.weighed_bytes(item_bytes_min) + report.encoded_len(),
+            Self::WithReads(reply, keys) => 1 + reply.weighed_bytes(item_bytes_min) + keys.encoded_len(),
             Self::WithMessages(reply, messages) => {
-                5 + reply.approx_bytes() + messages.iter().map(ScriptPublishedMessage::encoded_size).sum::<usize>()
+                5 + reply.weighed_bytes(item_bytes_min)
+                    + messages.iter().map(ScriptPublishedMessage::encoded_size).sum::<usize>()
             }
         }
     }

@@ -168,20 +168,23 @@ impl WriteResult {
         if let Self::Executed { results, .. } = self { results } else { &[] }
     }
 
-    /// Returns about how many bytes the commands' results hold.
-    pub fn approx_bytes(&self) -> usize {
-        fn heap_bytes(result: &KeyCommandResult) -> usize {
+    /// Returns about how many bytes the commands' results hold, where an item of a reply counts as at least
+    /// `item_bytes_min`.
+    pub fn weighed_bytes(&self, item_bytes_min: u8) -> usize {
+        fn heap_bytes(result: &KeyCommandResult, item_bytes_min: u8) -> usize {
             match result {
-                KeyCommandResult::Output(reply) => reply.approx_bytes(),
+                KeyCommandResult::Output(reply) => reply.weighed_bytes(item_bytes_min),
                 KeyCommandResult::Session(result) => result.approx_bytes(),
                 KeyCommandResult::Found(found) => found.as_ref().map_or(0, |it| it.value.as_bytes().len()),
-                KeyCommandResult::OfShard { result, .. } => size_of::<KeyCommandResult>() + heap_bytes(result),
+                KeyCommandResult::OfShard { result, .. } => {
+                    size_of::<KeyCommandResult>() + heap_bytes(result, item_bytes_min)
+                }
                 KeyCommandResult::Stored { .. }
                 | KeyCommandResult::Deleted { .. }
                 | KeyCommandResult::Incremented(_) => 0,
             }
         }
-        size_of_val(self.results()) + self.results().iter().map(heap_bytes).sum::<usize>()
+        size_of_val(self.results()) + self.results().iter().map(|it| heap_bytes(it, item_bytes_min)).sum::<usize>()
     }
 
     /// Returns the replies of the request's Redis calls.

@@ -73,6 +73,9 @@ pub struct BatchExecutionContext {
     pub is_pipeline: bool,
     /// Most bytes of all replies together: a call that would exceed it is not executed.
     pub output_bytes_max: u32,
+    /// The least that an item within a reply counts as, since short items take far more memory than their length. Since
+    /// 0.6.
+    pub item_bytes_min: u8,
     /// Most collection items that each call scans.
     pub visits_max: u32,
     /// The sender's `value_bytes_max`. 0: none, as before 0.3, so that the limits of release 0.2 hold.

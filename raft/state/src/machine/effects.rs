@@ -153,10 +153,11 @@ impl ShardStateMachine {
     ) -> (WriteRequest, LogCommandResult) {
         let instead = |calls: Vec<RedisCall>| {
             let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
-            let BatchExecutionContext { release, visits_max, value_bytes_max, seed, .. } = *options;
+            let BatchExecutionContext { release, item_bytes_min, visits_max, value_bytes_max, seed, .. } = *options;
             let options = BatchExecutionContext {
                 release,
                 output_bytes_max,
+                item_bytes_min,
                 visits_max,
                 value_bytes_max,
                 seed,

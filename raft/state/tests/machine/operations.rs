@@ -104,7 +104,8 @@ fn random_entry(random: &mut StdRng, stamp: u64, calls: &[RedisCall]) -> Timesta
     // The shard is upgraded on the way.
     let release = if stamp < 20_000 { ReleaseVersion::V0_2 } else { ReleaseVersion::LATEST };
     let is_transaction = release != ReleaseVersion::V0_2 && random.random();
-    let options = BatchExecutionContext { release, is_transaction, ..options };
+    let item_bytes_min = if release == ReleaseVersion::V0_2 { 0 } else { options.seed.to_le_bytes()[0] };
+    let options = BatchExecutionContext { release, is_transaction, item_bytes_min, ..options };
     let commands = vec![LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))];
     TimestampedLogCommands { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
 }

@@ -91,6 +91,23 @@ fn exceeding_a_limit_rolls_back_the_transaction() {
 }
 
 #[test]
+fn short_items_count_as_the_least_that_their_batch_names() {
+    let before = state_at_limits();
+    let scripts = ["return {1, 2, 3, 4}", "redis.call('DEL', 'kept') return redis.call('LRANGE', 'list', 0, 3)"];
+    let scripts = scripts.map(|text| WriteRequest { commands: vec![eval_call(text)].into(), ..parse_batch("GET a") });
+    let calls = ["LPOP list 4", "DEL kept | LRANGE list 0 3", "LPOP list 2 | LRANGE list 0 1"].map(parse_batch);
+    for batch in scripts.into_iter().chain(calls).map(mark_as_transaction) {
+        for (item_bytes_min, fits) in [(0, true), (40, true), (64, false)] {
+            let mut state = before.clone();
+            let batch = with_batch_options(batch.clone(), |it| it.item_bytes_min = item_bytes_min);
+            let outputs = apply_batch(&mut state, batch).0.unwrap();
+            assert_eq!(is_undone(&outputs), !fits, "{item_bytes_min}: {outputs:?}");
+            assert!(fits || state == before);
+        }
+    }
+}
+
+#[test]
 fn a_write_whose_reply_does_not_fit_is_undone() {
     let before = state_at_limits();
     for command in ["GETDEL kept", "LPOP list", "INCR new", "DELPREFIX k 9", "DELPREFIX l 1 ALL"] {

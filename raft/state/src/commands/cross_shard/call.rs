@@ -21,7 +21,7 @@ use crate::commands::list::pop::{LPOP, RPOP};
 use crate::commands::list::push::{LPUSH, RPUSH};
 use crate::commands::set::change::{SADD, SREM};
 use crate::commands::set::get::{SCARD, SISMEMBER};
-use crate::commands::{CommandSpec, KeySplit, check_reply_size, run_call};
+use crate::commands::{CommandSpec, KeySplit, run_call};
 use crate::context::CommandContext;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
@@ -38,7 +38,7 @@ impl CrossShardKeyspace {
             return self.run_on(shard, call, context).unwrap_or_else(RedisReply::from);
         }
         let savepoint = self.savepoint();
-        let output = self.run_across(call, context).and_then(|it| check_reply_size(it, context.reply_bytes_max));
+        let output = self.run_across(call, context).and_then(|it| context.reply_budget().check(it));
         let is_refused = output == Ok(RedisReply::Integer(0)) && call.key_split() == Some(KeySplit::AllOrNothing);
         if output.is_err() || is_refused {
             self.roll_back_to(savepoint);
@@ -60,12 +60,12 @@ impl CrossShardKeyspace {
             writes.push(self.call_as_write(call, context));
             context = context.for_next_call(context.reply_bytes_max);
         }
-        let mut replies = vec![None; calls.len()];
+        let (mut replies, mut bytes) = (vec![None; calls.len()], 0);
         for (shard, (positions, writes)) in by_shard {
-            for (position, outcome) in
-                positions.into_iter().zip(self.run_writes(shard, writes, context.reply_bytes_max)?)
-            {
+            let Some(left) = context.reply_bytes_max.checked_sub(bytes) else { break };
+            for (position, outcome) in positions.into_iter().zip(self.run_writes(shard, writes, left)?) {
                 replies[position] = reply_of(outcome);
+                bytes += replies[position].as_ref().map_or(0, |it| it.weighed_bytes(context.item_bytes_min));
             }
         }
         Ok(replies)
@@ -97,6 +97,7 @@ impl CrossShardKeyspace {
         let options = BatchExecutionContext {
             release: self.release(),
             output_bytes_max: narrow(context.reply_bytes_max),
+            item_bytes_min: context.item_bytes_min,
             visits_max: narrow(context.visits_max),
             value_bytes_max: narrow(context.value_bytes_max),
             seed: context.seed,
@@ -142,7 +143,7 @@ impl CrossShardKeyspace {
             if merge.ends_at(&reply) {
                 return Ok(reply);
             }
-            context.reply_bytes_max = context.reply_bytes_max.saturating_sub(reply.approx_bytes());
+            context.reply_bytes_max = context.bytes_left_after(&reply);
             replies.push(reply);
         }
         Ok(merge.merge(replies))

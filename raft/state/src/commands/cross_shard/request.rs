@@ -7,7 +7,6 @@ use steadfast_codec::types::{ReleaseVersion, Slot};
 
 use super::keyspace::{CrossShardError, CrossShardKeyspace, CrossShardStepError, Interruption, TrafficBudget};
 use super::workspace::PartWrite;
-use crate::commands::check_reply_size;
 use crate::commands::request::begins_with_checkpoint;
 use crate::commands::script::{ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
 use crate::context::CommandContext;
@@ -264,10 +263,10 @@ impl CrossShardKeyspace {
             for reply in replies {
                 let mut reply = reply.unwrap_or_else(|| limit::REPLIES_TOO_LARGE.into());
                 if options.is_transaction {
-                    reply = check_reply_size(reply, context.reply_bytes_max).unwrap_or_else(RedisReply::from);
+                    reply = context.reply_budget().check(reply).unwrap_or_else(RedisReply::from);
                 }
                 options.undoing_failure(&reply, calls.len()).cloned().map_or(Ok(()), Err)?;
-                context = context.for_next_call(context.reply_bytes_max.saturating_sub(reply.approx_bytes()));
+                context = context.for_next_call(context.bytes_left_after(&reply));
                 outputs.push(reply);
             }
         }

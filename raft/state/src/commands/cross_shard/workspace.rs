@@ -263,7 +263,10 @@ impl Workspace {
                 for write in writes {
                     let outcome = self.run(*savepoint, write);
                     if let PartWriteResult::Ran { result, .. } = &outcome {
-                        bytes += result.call_replies().map(RedisReply::approx_bytes).sum::<usize>() as u64;
+                        bytes += result
+                            .call_replies()
+                            .map(|it| it.weighed_bytes(write.item_bytes_min()) as u64)
+                            .sum::<u64>();
                     }
                     outcomes.push(outcome);
                     if *reply_bytes_max < bytes {
@@ -381,6 +384,14 @@ impl KeyOwnership {
 }
 
 impl PartWrite {
+    fn item_bytes_min(&self) -> u8 {
+        match self {
+            Self::Request(request) => request.batch_options().map_or(0, |options| options.item_bytes_min),
+            Self::Owned { write, .. } => write.item_bytes_min(),
+            _ => 0,
+        }
+    }
+
     pub(crate) fn apply(
         &self,
         keyspace: &mut Keyspace,

@@ -5,7 +5,7 @@ use steadfast_codec::{Decode, SlotSet, limits};
 
 use crate::commands::args::SYNTAX_ERROR;
 use crate::commands::cost::CommandCost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit, check_reply_size};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit};
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::permissions::AclCategory;
 
@@ -38,7 +38,7 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
         };
         args.write(|edit| {
             // It declares no keys, so it could not be undone for the size of its reply.
-            check_reply_size(RedisReply::List(vec![RedisReply::Integer(0); 2]), edit.reply_budget().remaining_bytes())?;
+            edit.reply_budget().check(RedisReply::List(vec![RedisReply::Integer(0); 2]))?;
             if let Some(slots) = slots {
                 let deleted = edit.remove_prefix_in_slots(db, &prefix, &slots, count);
                 return Ok(RedisReply::List(vec![RedisReply::from_count(deleted), RedisReply::Integer(0)]));

@@ -28,12 +28,11 @@ use super::cost::CommandCost;
 use super::cross_shard::keyspace::CrossShardKeyspace;
 use super::key::cursors::ShardScanCursors;
 use super::key::delete::DELPREFIX;
-use super::key::keyspace::{self, AllKeys, KeyspaceCommand, KeyspaceRequest};
-use super::key::rename;
+use super::key::keyspace::KeyspaceCommand;
 use super::script_calls::ScriptCallLog;
 use super::script_host::{FORBIDDEN_COMMANDS, NON_DATA_COMMANDS, ScriptHost};
 use super::subscriptions::SubscriptionKind;
-use super::{CommandHandler, CommandSpec, KeySpec, check_reply_size, run_call, run_read_call};
+use super::{CommandHandler, CommandSpec, KeySpec, run_call, run_read_call};
 use crate::context::CommandContext;
 use crate::entry::access::UserRights;
 use crate::entry::call::{
@@ -48,6 +47,7 @@ use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView};
 use crate::limit::{NEEDS_FULL_RUN, NEEDS_LOCKED_KEYS, NEEDS_OTHER_SHARDS};
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 
+mod all_keys;
 mod precedence;
 mod reply;
 
@@ -321,6 +321,11 @@ impl ScriptScratchKeyspace {
         self.unlogged_context.map_or(0, |context| context.reply_bytes_max)
     }
 
+    /// Returns the least that an item within a reply counts as.
+    pub fn item_bytes_min(&self) -> u8 {
+        self.unlogged_context.map_or(0, |context| context.item_bytes_min)
+    }
+
     pub fn has_brief_time_limit(&self) -> bool {
         self.is_brief
     }
@@ -417,7 +422,16 @@ impl ScriptScratchKeyspace {
             return output;
         }
         self.unmet_need = self.unmet_need.take().or(self.is_brief.then_some(NEEDS_FULL_RUN));
+        self.ask_for_second_attempt();
         Failure::limit_exceeded("the script reads more than script_bytes_max in one call").into()
+    }
+
+    /// After a call's reply was too large, has the batch undone if this is its first attempt: at the second, items
+    /// count as no more than the node's memory requires.
+    fn ask_for_second_attempt(&mut self) {
+        if 0 < self.item_bytes_min() && self.reply_bytes_max() <= limits::REPLY_BYTES_MAX {
+            self.unmet_need.get_or_insert(crate::limit::REPLIES_TOO_LARGE);
+        }
     }
 
     /// Runs a read. Its reply may have `bytes_max`, or what the batch's replies may have if that is more.
@@ -493,80 +507,6 @@ impl ScriptScratchKeyspace {
     fn locked_out(&mut self) -> Failure {
         self.unmet_need = Some(NEEDS_LOCKED_KEYS);
         Failure::limit_exceeded("the key is locked")
-    }
-
-    fn run_keyspace_command(&mut self, command: KeyspaceCommand, args: &[Bytes]) -> Result<RedisReply, Failure> {
-        if !command.accepts_arg_count(args.len()) {
-            return Err(WRONG_ARITY.into());
-        }
-        let dbs = match args {
-            [one, other] if command == KeyspaceCommand::SwapDb => rename::parse_swapped([one, other])?,
-            _ => [self.db; 2],
-        };
-        self.rights.iter().try_for_each(|it| command.check_rights(it, self.db, args))?;
-        let rights = self.rights.as_ref().map(|rights| rights.in_db(self.db).into_owned());
-        let has_all_keys = self.key_scope == ScriptKeyScope::Everywhere;
-        let may_cross = matches!(self.key_scope, ScriptKeyScope::Shard(_));
-        if !has_all_keys && (command != KeyspaceCommand::Info || may_cross && self.host().info_needs_keys(args)) {
-            return Err(self.out_of_scope(SEVERAL_SHARDS));
-        }
-        if has_all_keys && self.keyspace.has_locks() {
-            return Err(self.locked_out());
-        }
-        self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
-        let context = self.unlogged_context.expect("a stage begins with what calls are given");
-        let (release, host, cursors) = (self.release(), self.host(), self.cursors.clone().unwrap_or_default());
-        let keys = self.shards.as_deref_mut().map_or(AllKeys::OneShard(&self.keyspace), AllKeys::Shards);
-        let (rights, slots) = (rights.as_ref(), self.group_slots.as_deref());
-        let mut request = KeyspaceRequest { keys, slots, cursors: &cursors, context, db: self.db, rights, args };
-        match command {
-            KeyspaceCommand::DbSize => request.count(),
-            KeyspaceCommand::RandomKey => request.random_key(),
-            KeyspaceCommand::Keys => request.keys(),
-            KeyspaceCommand::Scan => request.scan(),
-            KeyspaceCommand::Info => request.info(release, has_all_keys && slots.is_none(), host.info(args)),
-            KeyspaceCommand::FlushDb => self.flush(args, [self.db]),
-            KeyspaceCommand::FlushAll => self.flush(args, Database::all()),
-            KeyspaceCommand::SwapDb if slots.is_some() => Err("SWAPDB is not allowed in cluster mode".into()),
-            KeyspaceCommand::SwapDb => {
-                let call = RedisCall::of(&rename::SWAPDB, self.db, args.to_vec());
-                super::validate_call(&call, release)?;
-                self.check_room_to_swap(dbs)?;
-                self.write_all_keys([call])
-            }
-        }
-    }
-
-    /// A swap adds no data, so the limit on a trial's growth does not see its copies.
-    fn check_room_to_swap(&mut self, dbs: [Database; 2]) -> Result<(), Failure> {
-        let bytes = match &mut self.shards {
-            Some(shards) => shards.local_bytes_of(dbs)?,
-            None => self.keyspace.bytes_of(dbs),
-        };
-        if self.process_has_room_for(bytes) { Ok(()) } else { Err(Failure::limit_exceeded(rename::NO_ROOM_FOR_SWAP)) }
-    }
-
-    fn flush(&mut self, args: &[Bytes], dbs: impl IntoIterator<Item = Database>) -> Result<RedisReply, Failure> {
-        keyspace::check_flush_args(args)?;
-        let slots = self.group_slots.clone();
-        self.write_all_keys(dbs.into_iter().map(|db| keyspace::flush_call_within(db, slots.as_deref())))
-    }
-
-    fn write_all_keys(&mut self, calls: impl IntoIterator<Item = RedisCall>) -> Result<RedisReply, Failure> {
-        if self.is_read_only {
-            return Err(READ_ONLY.into());
-        }
-        if self.release() < ReleaseVersion::V0_3 {
-            return Err(Failure::limit_exceeded(
-                "a flush in a script needs release 0.3 on all nodes; finish the upgrade",
-            ));
-        }
-        if let Some(undo) = &mut self.undo {
-            undo.save_all(&self.keyspace);
-        }
-        // Only a limit can fail one of several, and that undoes the whole script.
-        let mut outputs = calls.into_iter().map(|call| self.execute_and_record(&call));
-        outputs.find_map(|output| output.failure().cloned()).map_or(Ok(RedisReply::Done), Err)
     }
 
     /// Runs an operation whose writes are logged instead of itself.
@@ -671,7 +611,9 @@ impl ScriptScratchKeyspace {
         if has_changed {
             self.bytes = bytes;
             self.written.push(call.clone());
-            self.context = Some(context.for_next_call(context.reply_bytes_max.saturating_sub(output.approx_bytes())));
+            self.context = Some(context.for_next_call(context.bytes_left_after(&output)));
+        } else if output.is_too_large() {
+            self.ask_for_second_attempt();
         }
         output
     }
@@ -707,16 +649,16 @@ impl ScriptScratchKeyspace {
         let mut outputs = Vec::with_capacity(batch.commands.len());
         self.calls.wanted = options.reported_calls;
         let whole = self.run_atomically(|stage| {
-            let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
+            let mut room = CommandContext::from_batch(options);
             for (at, call) in batch.calls().enumerate() {
                 stage.script_id = options.seed.wrapping_add(at as u64);
                 stage.turn = precedence::ScriptTurn::new(options, stage.written.len());
                 stage.reads = (options.reports_reads && call.is_lua()).then(BTreeSet::new);
                 let output = match options.script_time.trial_run_failure_of_call(at) {
                     Some(why) => why.clone().into(),
-                    None => {
-                        stage.run_atomically(|stage| check_reply_size(stage.run_any(call, key_scope(call), run)?, room))
-                    }
+                    None => stage.run_atomically(|stage| {
+                        room.reply_budget().check(stage.run_any(call, key_scope(call), run)?)
+                    }),
                 };
                 if let Some(need) = stage.unmet_need.take() {
                     return Err(need);
@@ -727,7 +669,7 @@ impl ScriptScratchKeyspace {
                 if let Some(why) = options.undoing_failure(&output, batch.commands.len()) {
                     return Err(batch.undone_at(at, why));
                 }
-                room = room.saturating_sub(output.approx_bytes());
+                room.reply_bytes_max = room.bytes_left_after(&output);
                 let output = stage.attach_reads(output);
                 outputs.push(stage.calls.attach_to(output));
             }

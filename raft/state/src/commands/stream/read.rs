@@ -316,7 +316,7 @@ impl XreadPageBudget {
 
     /// Adds an entry. `None`: the page is full.
     fn try_add(&mut self, entry: RedisReply) -> Result<Option<RedisReply>, Failure> {
-        let bytes = entry.approx_bytes();
+        let bytes = self.budget.price_of(&entry);
         if self.may_end_early && !self.is_empty && (self.left == 0 || self.budget.remaining_bytes() < bytes) {
             return Ok(None);
         }

@@ -64,6 +64,7 @@ const _: () = assert!(limits::TRANSACTION_ITEMS_MAX < MANY_WATCHED);
 /// Set in the flags of a batch that names the slots of a node group.
 const HAS_GROUP_SLOTS: u8 = 1 << 3;
 const IS_PIPELINE: u8 = 1 << 4;
+const HAS_ITEM_BYTES_MIN: u8 = 1 << 5;
 
 layout!(struct Condition { predicate, key });
 layout!(enum Predicate, "check" {
@@ -281,10 +282,14 @@ fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &m
         let has_slots = if options.group_slots.is_some() { HAS_GROUP_SLOTS } else { 0 };
         let is_pipeline = if options.is_pipeline { IS_PIPELINE } else { 0 };
         let flags = u8::from(options.is_transaction) | (options.reported_calls as u8) << 1 | has_slots | is_pipeline;
-        (options.release, flags).put(out);
+        let has_item_bytes_min = if options.item_bytes_min == 0 { 0 } else { HAS_ITEM_BYTES_MIN };
+        (options.release, flags | has_item_bytes_min).put(out);
         out.put_len16(since().count());
         since().for_each(|since| since.put(out));
         options.group_slots.iter().for_each(|slots| slots.put(out));
+        if has_item_bytes_min != 0 {
+            options.item_bytes_min.put(out);
+        }
     }
     if has_value_limit != 0 {
         options.value_bytes_max.put(out);
@@ -314,7 +319,13 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
         options.is_transaction = flags & 1 != 0;
         options.is_pipeline = flags & IS_PIPELINE != 0;
         options.group_slots = (flags & HAS_GROUP_SLOTS != 0).then(|| input.read()).transpose()?;
-        options.reported_calls = match (flags & !(HAS_GROUP_SLOTS | IS_PIPELINE)) >> 1 {
+        if flags & HAS_ITEM_BYTES_MIN != 0 {
+            options.item_bytes_min = input.read()?;
+            if options.item_bytes_min == 0 {
+                return Err(DecodeError::OutOfBounds { what: "limit of a batch" });
+            }
+        }
+        options.reported_calls = match (flags & !(HAS_GROUP_SLOTS | IS_PIPELINE | HAS_ITEM_BYTES_MIN)) >> 1 {
             0 => ReportedCalls::None,
             1 => ReportedCalls::Audited,
             2 => ReportedCalls::All,

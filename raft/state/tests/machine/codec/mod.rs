@@ -599,6 +599,14 @@ fn a_pipeline_matches_golden_bytes() {
 }
 
 #[test]
+fn the_weight_of_items_matches_golden_bytes() {
+    let release = steadfast_codec::types::ReleaseVersion::V0_6;
+    let options = BatchExecutionContext { release, item_bytes_min: 64, ..Default::default() };
+    let command = LogCommand::Write(WriteRequest::batch(Vec::new(), Vec::new(), options));
+    assert_command_bytes(&command, "07 4000 00000000 00000000 0000000000000000 0000 0000 0006 20 0000 40");
+}
+
+#[test]
 fn reads_of_a_script_are_asked_for_and_reported_with_golden_bytes() {
     let options = BatchExecutionContext { reports_reads: true, ..BatchExecutionContext::default() };
     let request = LogCommand::Write(WriteRequest::batch(Vec::new(), [], options));

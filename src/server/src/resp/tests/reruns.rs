@@ -98,3 +98,24 @@ fn a_script_beside_ephemeral_keys_of_its_slot_loses_no_write() {
         }
     });
 }
+
+#[test]
+fn a_write_with_more_items_than_its_first_attempt_allows_is_answered_whole_and_counts_once() {
+    const ITEMS: usize = 70_000;
+    for shards in [1, 6] {
+        with_nodes(3, shards, async |nodes| {
+            let mut client = RespTestClient::connect(&nodes.ports[0]);
+            client.run_encoded(&encode_command(&[&["RPUSH", "list"][..], &["x"; ITEMS]].concat())).await;
+            let script = "redis.call('INCR', 'count') return redis.call('LRANGE', 'list', 0, -1)";
+            let requests = [
+                "MULTI\r\nINCR count\r\nLRANGE list 0 -1\r\nEXEC\r\n".to_owned(),
+                encode_command(&["EVAL", script, "2", "count", "list"]),
+                format!("INCR count\r\nLPOP list {ITEMS}\r\n"),
+            ];
+            for request in requests {
+                assert_eq!(client.run_encoded(&request).await.matches("$1\r\nx\r\n").count(), ITEMS, "{request}");
+            }
+            assert_eq!(client.run_inline("GET count").await, "$1 3");
+        });
+    }
+}
