@@ -17,6 +17,8 @@ use crate::limit;
 const ELEMENT_MEMORY_BYTES: usize = 64;
 /// The longest string that a reply copies. It shares longer strings with the keyspace.
 const COPIED_BYTES_MAX: usize = 1 << 10;
+/// More items than fit into a first attempt's reply, and as many as its pattern is matched against.
+const FIRST_PAGE_ITEMS_MAX: usize = 1 << 19;
 
 /// A reply may repeat an item for every so many bytes of the longest value. By default that is one per KiB of a node's
 /// memory limit, as for a command's arguments, and from 1 GiB on all that a call may visit.
@@ -210,6 +212,24 @@ impl ReplyBudget {
         self.left = self.left.checked_sub(bytes).ok_or_else(|| Failure::reply_too_large(instead))?;
         self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(limit::TOO_MANY_VISITS)?;
         Ok(())
+    }
+
+    /// Whether short items count as more than their length, as in clients' batches since 0.6.
+    pub(crate) fn weighs_items(self) -> bool {
+        0 < self.item_bytes_min
+    }
+
+    /// Whether a command with a cursor should fail where its page does not fit, and so run again with a large budget.
+    pub(crate) fn has_second_attempt(self) -> bool {
+        self.weighs_items() && self.left <= limits::REPLY_BYTES_MAX
+    }
+
+    /// Returns how many of a collection's items a page may have. Each takes up to three items of the reply.
+    pub(crate) fn page_items_max(self) -> usize {
+        if self.has_second_attempt() {
+            return FIRST_PAGE_ITEMS_MAX;
+        }
+        self.left.checked_div(4 * usize::from(self.item_bytes_min)).unwrap_or(usize::MAX).max(1)
     }
 
     pub(crate) fn remaining_bytes(self) -> usize {

@@ -99,6 +99,7 @@ pub(crate) fn parse_collection_scan(
     args.read(|view| {
         // A name may be as long as a value, and come with one.
         let bytes = view.reply_budget().remaining_bytes() / 2;
+        let count = count.min(view.reply_budget().page_items_max());
         let found = find(view, &key)?;
         let found = found.as_ref();
         let part = found.map(|names| match names {

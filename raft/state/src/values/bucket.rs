@@ -27,3 +27,9 @@ pub(crate) fn with_shifted_time(
     let full_at_ns = whole_ns.saturating_add(full_at_ns % NS_PER_MS).min(i64::MAX.cast_unsigned());
     Some(encode(full_at_ns, ReleaseVersion::LATEST).with_metadata(metadata))
 }
+
+/// Returns a string as it is on a clock that is `ahead_ms` ahead, which is asked only for a bucket.
+pub fn on_clock(value: &Value, ahead_ms: impl Fn() -> i64) -> Value {
+    let shift = |time: LogTime| LogTime(time.0.saturating_add_signed(ahead_ms()));
+    with_shifted_time(value.as_bytes(), value.metadata(), shift).unwrap_or_else(|| value.clone())
+}

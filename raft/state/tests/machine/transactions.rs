@@ -108,6 +108,36 @@ fn short_items_count_as_the_least_that_their_batch_names() {
 }
 
 #[test]
+fn a_page_of_short_items_ends_where_a_large_reply_is_full_and_fails_a_small_one() {
+    let weighed = |commands: &str, output_bytes_max| {
+        with_batch_options(parse_batch(commands), |it| {
+            (it.release, it.output_bytes_max) = (ReleaseVersion::V0_6, output_bytes_max);
+            (it.item_bytes_min, it.visits_max) = (u8::MAX, u32::MAX);
+        })
+    };
+    let (mut before, numbers) =
+        (state_filled_by(&[]), (0..10_000).map(|it| format!("{it} {it}")).collect::<Vec<_>>().join(" "));
+    let entries = "XADD stream * a 1 b 2 | ".repeat(5_000);
+    let fill =
+        format!("HSET hash {numbers} | {entries}XGROUP CREATE stream g 0 | XREADGROUP GROUP g c STREAMS stream >");
+    apply_batch(&mut before, weighed(&fill, u32::MAX));
+    for command in ["HSCAN hash 0 COUNT 100000", "XAUTOCLAIM stream g d 0 0 COUNT 100000"] {
+        let run = |bytes_max| apply_batch(&mut before.clone(), weighed(command, bytes_max)).0.unwrap().remove(0);
+        assert!(run(4 << 20).is_too_large(), "{command}");
+        let RedisReply::List(parts) = run((4 << 20) + 1) else { panic!("{command} fails") };
+        assert!(matches!(&parts[..], [RedisReply::Bytes(next), RedisReply::List(items), ..]
+            if !next.starts_with(b"0") && 1_000 < items.len()));
+    }
+}
+
+#[test]
+fn a_search_of_a_list_ends_once_its_reply_is_too_large() {
+    let batch = with_batch_options(parse_batch("LPOS list item COUNT 0"), |it| it.item_bytes_min = 64);
+    let outputs = apply_batch(&mut state_at_limits(), batch).0.unwrap();
+    assert!(outputs[0].is_too_large(), "it has gone on to its limit of visits: {outputs:?}");
+}
+
+#[test]
 fn a_write_whose_reply_does_not_fit_is_undone() {
     let before = state_at_limits();
     for command in ["GETDEL kept", "LPOP list", "INCR new", "DELPREFIX k 9", "DELPREFIX l 1 ALL"] {

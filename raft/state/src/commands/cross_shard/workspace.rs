@@ -388,7 +388,11 @@ impl PartWrite {
         match self {
             Self::Request(request) => request.batch_options().map_or(0, |options| options.item_bytes_min),
             Self::Owned { write, .. } => write.item_bytes_min(),
-            _ => 0,
+            Self::Store { .. }
+            | Self::DeleteEphemeral(_)
+            | Self::Record(_)
+            | Self::HandOver { .. }
+            | Self::MoveShares { .. } => 0,
         }
     }
 

@@ -24,6 +24,7 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
             let Some(collection) = stored.as_collection() else { return Ok(RedisReply::Nil) };
             // Half of the reply budget: a single item may take the other half.
             let bytes = view.reply_budget().remaining_bytes() / 2;
+            let count = count.min(view.reply_budget().page_items_max());
             let (items, next) = match &*collection {
                 Collection::List(list) => {
                     let start = usize::try_from(place).unwrap_or(usize::MAX).min(list.len());

@@ -95,7 +95,7 @@ pub(crate) const LPOS: CommandSpec = CommandSpec {
         let all = |max: usize| if max == 0 { usize::MAX } else { max };
         args.read(|view| {
             let (mut visits, mut skipped, mut found) = (view.visit_budget(), skipped, Vec::new());
-            let list = view.get_typed::<List>(&key)?;
+            let (list, mut room) = (view.get_typed::<List>(&key)?, view.reply_budget());
             let items = list.iter().flat_map(|list| list.iter_indexed(rank < 0));
             for (at, item) in items.take(all(looked_max)) {
                 visits.charge(1)?;
@@ -106,7 +106,8 @@ pub(crate) const LPOS: CommandSpec = CommandSpec {
                     skipped -= 1;
                     continue;
                 }
-                found.push(RedisReply::from_count(at));
+                let index = RedisReply::from_count(at);
+                found.push(if room.weighs_items() { room.charge_reply(index, "give a lower COUNT")? } else { index });
                 if found.len() == all(count.unwrap_or(1)) {
                     break;
                 }

@@ -429,7 +429,7 @@ impl ScriptScratchKeyspace {
     /// After a call's reply was too large, has the batch undone if this is its first attempt: at the second, items
     /// count as no more than the node's memory requires.
     fn ask_for_second_attempt(&mut self) {
-        if 0 < self.item_bytes_min() && self.reply_bytes_max() <= limits::REPLY_BYTES_MAX {
+        if self.unlogged_context.is_some_and(|context| context.reply_budget().has_second_attempt()) {
             self.unmet_need.get_or_insert(crate::limit::REPLIES_TOO_LARGE);
         }
     }
@@ -439,6 +439,8 @@ impl ScriptScratchKeyspace {
         let aside = self.unlogged_context.expect("a stage begins with what calls are given");
         self.unlogged_context = Some(aside.for_next_call(aside.reply_bytes_max));
         let now = self.now();
+        // A reply that only the script gets is in memory once.
+        let aside = CommandContext { item_bytes_min: aside.item_bytes_min.min(limits::REPLY_ITEM_BYTES), ..aside };
         let context = CommandContext { reply_bytes_max: aside.reply_bytes_max.max(bytes_max), ..aside };
         // A script may read any string whole.
         let reply_bytes_max = context.reply_bytes_max.max(aside.value_bytes_max + limits::COMMAND_HEADER_BYTES_MAX);

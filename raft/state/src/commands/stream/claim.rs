@@ -343,6 +343,7 @@ fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
     }
     args.write(|edit| {
         let (now, mut room) = (edit.now(), edit.reply_budget());
+        let may_end_early = !room.has_second_attempt();
         let mut visits = edit.visit_budget();
         update_for_consumer(edit, &key, (&name, &consumer), |stream| {
             let (_, group) = require_group(Some(stream), &key, &name)?;
@@ -361,7 +362,7 @@ fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
                 };
                 let Some(pending) = claim.pending_entry_if_claimable(Some(before), now) else { continue };
                 let output = claim.entry_reply(entry);
-                if room.remaining_bytes() / 2 < output.approx_bytes() && !claimed.is_empty() {
+                if may_end_early && room.remaining_bytes() / 2 < room.price_of(&output) && !claimed.is_empty() {
                     next = Some(id);
                     break;
                 }

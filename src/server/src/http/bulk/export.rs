@@ -30,6 +30,7 @@ use steadfast_codec::limits::{self, VALUE_BYTES_MAX};
 use steadfast_codec::types::{ClusterId, Database, LogTime, Slot};
 use steadfast_raft::node::api::{KeyContent, ListedKey, ReadConsistency, RequestError, ResponseHeader, ScanRequest};
 use steadfast_service::Node;
+use steadfast_state::values::bucket;
 use tokio::time::Instant;
 
 use super::large::{CollectionExport, CollectionExportStep, ExportError};
@@ -323,8 +324,12 @@ impl ExportStream {
 
 /// Returns the line of a key, as of `now_ms` and of its shard's `log_time`, without the items of a collection.
 fn key_line(listed: &ListedKey, now_ms: u64, log_time: Option<LogTime>) -> Line {
+    let wall_lead_ms = || {
+        let lead_ms = log_time.and_then(|time| now_ms.checked_signed_diff(time.0));
+        lead_ms.filter(|ms| limits::SAME_CLOCK_MS_MAX < ms.unsigned_abs()).unwrap_or(0)
+    };
     let line = match &listed.content {
-        Some(KeyContent::Value(value)) => string_line(&listed.key, value),
+        Some(KeyContent::Value(value)) => string_line(&listed.key, &bucket::on_clock(value, wall_lead_ms)),
         Some(KeyContent::Collection(_)) | None => Line::of_key(&listed.key),
     };
     let deadline = log_time.zip(listed.expires_in).map(|(now, ttl)| now.0.saturating_add(ttl.0));
@@ -334,7 +339,7 @@ fn key_line(listed: &ListedKey, now_ms: u64, log_time: Option<LogTime>) -> Line 
 #[cfg(test)]
 mod tests {
     use axum::http::HeaderMap;
-    use steadfast_codec::types::{Revision, TtlMs, Value};
+    use steadfast_codec::types::{Revision, TtlMs, Value, ValueMetadata};
     use steadfast_raft::node::api::ValueType;
 
     use super::*;
@@ -387,5 +392,20 @@ mod tests {
         let expected = "{\"key\":\"a\\n\",\"value\":\"\\\"\\u0000\"}\n\
                     {\"key64\":\"_w\",\"value64\":\"_g\",\"ttl_ms\":30,\"expires_at_ms\":1030}\n";
         assert_eq!(String::from_utf8(out).expect("text"), expected);
+    }
+
+    #[test]
+    fn a_bucket_is_exported_by_the_wall_clock_and_no_other_string_changes() {
+        let exported = |flags, log_time| {
+            let value = Value::try_from(Bytes::from_static(b"9030000001")).expect("short");
+            let content = Some(KeyContent::Value(value.with_metadata(ValueMetadata { flags, ..Default::default() })));
+            let (key, kind, revision) = (Bytes::from_static(b"a"), ValueType::String, Revision(1));
+            let mut out = Vec::new();
+            key_line(&ListedKey { key, kind, content, revision, expires_in: None }, 1_000, Some(LogTime(log_time)))
+                .push_to(&mut out);
+            serde_json::from_slice::<serde_json::Value>(&out).expect("a line")["value"].take()
+        };
+        assert_eq!(exported(bucket::BUCKET_FLAGS, 9_000), "1030000001");
+        assert_eq!([exported(bucket::BUCKET_FLAGS, 1_001), exported(1, 9_000)], ["9030000001"; 2]);
     }
 }

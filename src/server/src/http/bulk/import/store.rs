@@ -21,6 +21,7 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::AccessDenied;
+use steadfast_state::values::bucket;
 use tokio::time::{Instant, sleep};
 
 use super::revisions::{KeyRevisions, ResentLineVerdict, ShardRevisions};
@@ -96,13 +97,14 @@ impl ImportWriter<'_> {
         let (mut puts, mut calls) = (Vec::new(), Vec::new());
         for ImportRecord { key, content, expiry } in records {
             let ImportContent::Value(value) = content else { return None };
+            let value = self.value_in_log_time(key, value);
             match (expiry, expiry.remaining_ttl(now_ms)) {
                 (_, Err(AlreadyExpired)) => {}
                 // A put takes a TTL, which would move the deadline by the time that the write takes.
                 (ImportExpiry::At(due_ms), Ok(_)) => {
-                    calls.extend(set_until(key, value, self.log_time_of(key, *due_ms)))
+                    calls.extend(set_until(key, &value, self.log_time_of(key, *due_ms)))
                 }
-                (_, Ok(ttl)) => puts.push(KeyCommand::Put { key: key.clone(), value: value.clone(), ttl }),
+                (_, Ok(ttl)) => puts.push(KeyCommand::Put { key: key.clone(), value, ttl }),
             }
         }
         let request = match (puts.len(), calls.len()) {
@@ -142,7 +144,7 @@ impl ImportWriter<'_> {
                 .map_err(|error| self.to_store_error(&error, false))?;
         }
         let value = match content {
-            ImportContent::Value(value) => value.clone(),
+            ImportContent::Value(value) => self.value_in_log_time(key, value),
             ImportContent::Items(items) => return self.store_collection(record, items, part).await,
         };
         let Ok(ttl) = expiry.remaining_ttl(self.node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
@@ -150,6 +152,10 @@ impl ImportWriter<'_> {
         let request = WriteRequest::single(put, self.if_absent.then_some(Predicate::Absent));
         let is_kept = matches!(self.replace_key(key, request).await?.body, WriteResult::ConditionFailed { .. });
         Ok(if is_kept { ImportLineOutcome::Kept } else { ImportLineOutcome::Stored })
+    }
+
+    fn value_in_log_time(self, key: &Key, value: &Value) -> Value {
+        bucket::on_clock(value, || self.node.keys().log_time_lead_ms(key.as_bytes()))
     }
 
     async fn store_collection(self, record: &ImportRecord, items: &[ImportItems], part: CollectionPart) -> StoreResult {
