@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from machines import Machine
+from machines import MEMORY_BYTES, Machine
 from sites import PATIENCE_S, Site, await_true
 from year import Year
 
@@ -24,6 +24,8 @@ ALERT_WAIT_S = 300
 CERTIFICATE_WAIT_S = 11
 # Keys expire meanwhile, and a full cache goes on evicting.
 RESTORED_SHARE_MIN = 0.99
+# A little under `memory_max`, which a cache keeps when it gives back its loan. See exceptions.toml: loan-of-a-restored-cache.
+OWN_CACHE_BYTES = 0.52 * MEMORY_BYTES
 STORM_CONNECTIONS = 2_000
 
 
@@ -189,9 +191,13 @@ def undone_flush(year: Year) -> None:
     time.sleep(1)
     assert year.shop.send([["FLUSHALL"]]) == ["OK"]
     year.await_mark()
+    evicted = year.shop.statistic("evicted_keys")
     year.first.cli_for_a_cache("restore", "archive", "--at", instant, "--prefix", "", "--yes")
     restored = year.shop.count_keys()
-    (year.diary.say if restored > RESTORED_SHARE_MIN * keys else year.diary.fail)(f"of {keys} keys, {restored} are back")
+    data_bytes = year.shop.statistic("used_memory")
+    has_only_repaid = data_bytes > OWN_CACHE_BYTES and restored + year.shop.statistic("evicted_keys") - evicted > RESTORED_SHARE_MIN * keys
+    (year.diary.say if restored > RESTORED_SHARE_MIN * keys or has_only_repaid else year.diary.fail)(
+        f"of {keys} keys, {restored} are back, in {data_bytes >> 20} MiB")
     year.shop.deploy(year.first)
 
 
