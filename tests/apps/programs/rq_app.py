@@ -7,13 +7,24 @@ from pathlib import Path
 import redis.backoff
 import redis.retry
 from checks import SENTINELS, URL, append, eventually, expect, large_text, produce, run
+from redis.sentinel import SentinelManagedConnection
 from rq import Queue, Retry, Worker
 from rq.cli.helpers import get_redis_from_config
+
+
+class MasterConnection(SentinelManagedConnection):
+    """Asks Sentinel before a command is repeated, as docs/use/sentinel.md advises."""
+
+    def send_packed_command(self, command, check_health=True):
+        self.connect()
+        super().send_packed_command(command, check_health)
+
 
 if SENTINELS:
     # Without retries, a busy worker exits as soon as its connection breaks.
     retry = redis.retry.Retry(redis.backoff.ConstantBackoff(0.5), 20)
-    SENTINEL = {"INSTANCES": SENTINELS, "MASTER_NAME": "mymaster", "CONNECTION_KWARGS": {"retry": retry}}
+    options = {"retry": retry, "connection_class": MasterConnection}
+    SENTINEL = {"INSTANCES": SENTINELS, "MASTER_NAME": "mymaster", "CONNECTION_KWARGS": options}
 else:
     REDIS_URL = URL
 queue = Queue(connection=get_redis_from_config(globals()))
