@@ -102,7 +102,7 @@ fn most_telling(reports: &[WorkReport], shard: ShardId) -> Option<WorkReport> {
 
 /// Whether queued work may be waiting for work in this step.
 fn holds_turn(step: WorkStep) -> bool {
-    ![WorkStep::Queued, WorkStep::Sending, WorkStep::Receiving].contains(&step)
+    ![WorkStep::Queued, WorkStep::Sending, WorkStep::Receiving, WorkStep::Drafting].contains(&step)
 }
 
 fn is_stalled(progress: &WorkProgress) -> bool {

@@ -28,15 +28,17 @@ pub enum WorkStep {
     /// It reads a new snapshot back, and seals it.
     Storing = 5,
     Loading = 6,
-    /// It applies the log after a snapshot, and counts entries. All other steps count bytes.
+    /// It applies the log after a snapshot, and counts entries. The steps of a snapshot count bytes.
     Replaying = 7,
     Writing = 8,
     Checking = 9,
+    /// It walks through the parents of a split or merge for the first time, and counts keys.
+    Drafting = 10,
 }
 
 layout!(enum WorkStep as u8, "step of work", [
     Self::Queued, Self::Opening, Self::Sending, Self::Receiving, Self::Storing, Self::Loading, Self::Replaying,
-    Self::Writing, Self::Checking,
+    Self::Writing, Self::Checking, Self::Drafting,
 ]);
 
 /// How far a piece of work has come.

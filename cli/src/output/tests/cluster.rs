@@ -101,6 +101,16 @@ async fn status_waits_briefly_for_a_change_of_leader_whichever_node_sees_it() {
         let settled = survey_until_settled(|| std::future::ready(reports.next().ok_or("asked once too often"))).await;
         assert_eq!(settled.map(|it| it.verdict), Ok(expected), "{times} times {report:?}");
     }
+    // On busy nodes, one survey can take longer than the whole wait.
+    let mut reports = [with_candidate(1), cluster_report(&[1, 2, 3], 1)].into_iter();
+    let settled = survey_until_settled(|| {
+        let report = reports.next().ok_or("asked once too often");
+        async move {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            report
+        }
+    });
+    assert_eq!(settled.await.map(|it| it.verdict), Ok(Healthy));
 }
 
 #[test]

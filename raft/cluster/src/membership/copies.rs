@@ -80,7 +80,7 @@ impl LocalMembershipReconciler {
         }
     }
 
-    /// Says how far the copy to a new replica, or the first snapshot of a split's or merge's child, has come.
+    /// Says how far the copy to a new replica, or the draft or first snapshot of a reshard's child, has come.
     pub(super) fn describe_running_copy(&self, map: &ClusterMap) -> Option<String> {
         let moves = map.pending_changes().iter().flat_map(|(shard, change)| {
             let old = map.shards().get(shard).map(|it| &it.replicas[..]).unwrap_or_default();

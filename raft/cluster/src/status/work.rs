@@ -38,6 +38,7 @@ pub fn describe_work(who: impl std::fmt::Display, work: WorkReport) -> String {
         WorkStep::Replaying => "replaying the log of",
         WorkStep::Writing => "writing a snapshot of",
         WorkStep::Checking => "checking",
+        WorkStep::Drafting => "collecting the keys of",
     };
     let WorkReport { shard, percent, .. } = work;
     match work.seconds_left {

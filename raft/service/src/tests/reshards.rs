@@ -326,6 +326,34 @@ fn split_waits_for_a_node_that_makes_room() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn merge_waits_for_a_slow_draft_and_is_cancelled_if_one_stands_still() {
+    with_hosts(3, |hosts, _fabric| async move {
+        bootstrap_shards(&hosts, 2).await;
+        put_keys(&hosts[0], "k", 50).await;
+        let (shards, disk) = (shards_of(&hosts[0]), &hosts[2].machine.disk);
+        let merge = Merge { shards: [shards[0], shards[1]] };
+
+        disk.set_snapshot_time(Duration::MAX);
+        let operation = hosts[0].begin_change(&merge).await.expect("it is planned");
+        sleep(6 * PATIENCE).await;
+        let why = wait_for_failure(&hosts[0], operation).await;
+        assert!(why.starts_with("a replica could not keep up"), "{why}");
+
+        disk.set_snapshot_time(20 * PATIENCE);
+        let operation = hosts[0].begin_change(&merge).await.expect("it is planned");
+        sleep(15 * PATIENCE).await;
+        let progress = hosts[0].node.admin().operation_progress(operation).expect("it is known");
+        assert_eq!(progress.record.ended, None, "the merge waits");
+        assert!(format!("{progress:?}").contains("n3 is collecting the keys of shard"), "{progress:?}");
+        disk.set_snapshot_time(Duration::ZERO);
+        hosts[0].wait_for_operation(operation).await;
+        assert_eq!(shards_of(&hosts[0]).len(), 1);
+        assert_has_keys(&hosts[0], 50).await;
+    });
+}
+
+#[test]
 fn shard_of_one_slot_is_not_split() {
     with_hosts(3, |hosts, _fabric| async move {
         bootstrap_shards(&hosts, 1).await;

@@ -108,7 +108,7 @@ impl OfflineDataDirectory {
             last = Some(read);
         }
         let mut draft = ChildDraft::new(reshard.operation, child.slots[0].clone());
-        draft.follow(states);
+        draft.follow(states, || {});
         let Some(first) = draft.first_state().map(|it| first_content_of_child(it, &child.replicas)) else {
             return Ok(None);
         };

@@ -14,9 +14,11 @@ use steadfast_codec::{Feature, layout, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::meta::ShardRecord;
+use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::draft::ChildDraft;
 use steadfast_state::machine::meta::reshards::Reshard;
 use steadfast_sys::mutant::Mutant;
+use steadfast_sys::progress::{self, WorkStep};
 use steadfast_sys::runtime;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -24,7 +26,7 @@ use super::LocalReplicas;
 use crate::replica::Shard;
 use crate::replica::content::AppliedReplicaState;
 use crate::replica::sealed::SealedReplica;
-use crate::replica::snapshots::first_content_of_child;
+use crate::replica::snapshots::{ShardSnapshots, first_content_of_child};
 use crate::replica::write::headroom::MemoryHeadroom;
 
 pub const CHILD_PROGRESS: PeerCall<(), ChildProgress> =
@@ -126,9 +128,13 @@ impl LocalReplicas {
 
     /// Drafts the child `group` until its parents are sealed here. `None`: it is not the child of a reshard under way,
     /// or has ceased to be.
-    pub(super) async fn derive_child(&self, group: GroupId) -> io::Result<Option<DerivedChild>> {
+    pub(super) async fn derive_child(
+        &self,
+        group: GroupId,
+        snapshots: &ShardSnapshots,
+    ) -> io::Result<Option<DerivedChild>> {
         let Some((reshard, child)) = self.reshard_of_child(group) else { return Ok(None) };
-        let derived = self.follow_parents(&reshard, &child).await;
+        let derived = self.follow_parents(&reshard, &child, snapshots).await;
         self.lineage.drafts.lock().remove(&group);
         derived
     }
@@ -168,7 +174,12 @@ impl LocalReplicas {
         may_begin
     }
 
-    async fn follow_parents(&self, reshard: &Reshard, child: &ShardRecord) -> io::Result<Option<DerivedChild>> {
+    async fn follow_parents(
+        &self,
+        reshard: &Reshard,
+        child: &ShardRecord,
+        snapshots: &ShardSnapshots,
+    ) -> io::Result<Option<DerivedChild>> {
         let thread = self.ctx.io.disk.io_thread_mode();
         let mut draft = ChildDraft::new(reshard.operation, child.slots[0].clone());
         let mut has_begun = false;
@@ -187,9 +198,19 @@ impl LocalReplicas {
             if let Some(seal) = reshard.seal().filter(|_| Mutant::DeriveBeforeSeal.is_enabled()) {
                 states.iter_mut().for_each(|state| state.seal_here(seal));
             }
-            let follow = move || Ok::<_, io::Error>((draft.follow(states), draft.first_state(), draft));
+            let key_count = states.iter().map(ShardStateMachine::key_count).sum();
+            let follow =
+                move || Ok::<_, io::Error>((draft.follow(states, || progress::advance(1)), draft.first_state(), draft));
             let (changes, first_state);
-            (changes, first_state, draft) = thread.run(follow).await?;
+            // Later passes are not reported as progress: a draft that cannot keep up would make them for ever.
+            (changes, first_state, draft) = if has_begun {
+                thread.run(follow).await?
+            } else {
+                let work = snapshots.begin_work();
+                work.simulate(WorkStep::Drafting).await;
+                work.progress.begin_step(WorkStep::Drafting, key_count);
+                work.run(follow).await?
+            };
             if let Some(state) = first_state {
                 thread.drop_in_background(draft);
                 return Ok(Some(DerivedChild { content: first_content_of_child(state, &child.replicas), parents }));

@@ -473,7 +473,7 @@ impl LocalReplicas {
         if Mutant::ChildOpensEmpty.is_enabled() && self.ctx.directory.wal().group_log(group).state().vote.is_some() {
             return Ok((recovered, Vec::new()));
         }
-        match self.derive_child(group).await.map_err(|source| ShardRecoveryError::Io { group, source })? {
+        match self.derive_child(group, snapshots).await.map_err(|source| ShardRecoveryError::Io { group, source })? {
             Some(DerivedChild { content, parents }) => Ok((snapshots.start_as_child(content).await?, parents)),
             None if self.ctx.routing_table().lists_replica(group, me) => Ok((recovered, Vec::new())),
             None => Err(OpenReplicaError::StaleMap),

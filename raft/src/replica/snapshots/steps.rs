@@ -13,7 +13,7 @@ use crate::replica::work::WorkBoard;
 
 const SIMULATED_SLICE: Duration = Duration::from_secs(1);
 
-/// Work on the snapshots of one shard. It shows on the node's board until its last clone is dropped.
+/// Work on the snapshots or the first state of one shard. It shows on the node's board until its last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotWork {
     pub(crate) progress: Work,
@@ -25,7 +25,7 @@ impl SnapshotWork {
         Self { progress: board.begin(shard), store: Arc::clone(store) }
     }
 
-    pub(super) async fn run<T, E, F>(&self, code: F) -> Result<T, E>
+    pub(crate) async fn run<T, E, F>(&self, code: F) -> Result<T, E>
     where
         F: FnOnce() -> Result<T, E> + Send + 'static,
         T: Send + 'static,
@@ -36,7 +36,7 @@ impl SnapshotWork {
     }
 
     /// On a simulated disk, whose calls take no time, waits for as long as `step` is to take.
-    pub(super) async fn simulate(&self, step: WorkStep) {
+    pub(crate) async fn simulate(&self, step: WorkStep) {
         let mut spent = Duration::ZERO;
         loop {
             let time = self.store.simulated_snapshot_time();

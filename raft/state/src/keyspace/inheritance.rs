@@ -25,18 +25,24 @@ pub(crate) struct Parent<'a> {
 }
 
 impl Keyspace {
-    /// Makes the changes to keys of `slots` by which `later` differs from `earlier`. Returns how many keys differ.
-    pub(crate) fn copy_changes(&mut self, earlier: &Self, later: &Self, slots: &RangeInclusive<Slot>) -> usize {
-        let (is_own, mut count) = (|stored: &StoredKeyValue| slots.contains(&Slot::for_key_bytes(stored.key())), 0);
+    /// Makes the changes to keys of `slots` by which `later` differs from `earlier`. Calls `on_key` for each key
+    /// that differs.
+    pub(crate) fn copy_changes(
+        &mut self,
+        earlier: &Self,
+        later: &Self,
+        slots: &RangeInclusive<Slot>,
+        mut on_key: impl FnMut(),
+    ) {
+        let is_own = |stored: &StoredKeyValue| slots.contains(&Slot::for_key_bytes(stored.key()));
         later.stored.for_each_difference(&earlier.stored, |difference| {
-            count += 1;
+            on_key();
             match difference {
                 KeyDifference::Stored(stored) if is_own(stored) => drop(self.store(stored.clone())),
                 KeyDifference::Removed(stored) if is_own(stored) => drop(self.remove(stored.sort_key())),
                 KeyDifference::Stored(_) | KeyDifference::Removed(_) => {}
             }
         });
-        count
     }
 
     /// Moves the shard's time forward, with every time that it holds, so that everything has as long left as before.

@@ -29,12 +29,18 @@ impl ChildDraft {
     }
 
     /// Brings the draft to these states of the parents, which are always given in the same order. Returns how many of
-    /// their keys have changed since the last call.
-    pub fn follow(&mut self, parents: Vec<ShardStateMachine>) -> usize {
+    /// their keys have changed since the last call, and calls `on_key` for each.
+    pub fn follow(&mut self, parents: Vec<ShardStateMachine>, mut on_key: impl FnMut()) -> usize {
         self.parents.resize_with(parents.len(), ShardStateMachine::default);
         let earlier = std::mem::replace(&mut self.parents, parents);
-        let pairs = earlier.iter().zip(&self.parents);
-        pairs.map(|(earlier, later)| self.keys.copy_changes(&earlier.keyspace, &later.keyspace, &self.slots)).sum()
+        let mut count = 0;
+        for (earlier, later) in earlier.iter().zip(&self.parents) {
+            self.keys.copy_changes(&earlier.keyspace, &later.keyspace, &self.slots, || {
+                count += 1;
+                on_key();
+            });
+        }
+        count
     }
 
     /// Returns the child's first state. `None`: its operation has not sealed all the states that the draft follows. A

@@ -33,3 +33,15 @@ pub fn on_clock(value: &Value, ahead_ms: impl Fn() -> i64) -> Value {
     let shift = |time: LogTime| LogTime(time.0.saturating_add_signed(ahead_ms()));
     with_shifted_time(value.as_bytes(), value.metadata(), shift).unwrap_or_else(|| value.clone())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A replica of 0.5 stores no flags, and all replicas must store the same.
+    #[test]
+    fn bucket_has_flags_only_once_all_nodes_run_0_6() {
+        let flags = [ReleaseVersion::V0_5, ReleaseVersion::V0_6].map(|release| encode(1, release).metadata().flags);
+        assert_eq!(flags, [0, BUCKET_FLAGS]);
+    }
+}

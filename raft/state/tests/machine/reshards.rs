@@ -38,7 +38,7 @@ fn seal(state: &mut ShardStateMachine) {
 }
 
 fn first_state(mut draft: ChildDraft, parents: &[ShardStateMachine]) -> ShardStateMachine {
-    draft.follow(parents.to_vec());
+    draft.follow(parents.to_vec(), || {});
     draft.first_state().expect("the parents are sealed")
 }
 
@@ -74,7 +74,7 @@ fn children_are_the_same_however_often_they_were_drafted_and_have_all_that_their
             now.0 += random.random_range(0..2);
             apply(&mut parent, now, random_write(&mut random));
             for draft in drafts.iter_mut().filter(|_| random.random_ratio(1, 100)) {
-                draft.follow(vec![parent.clone()]);
+                draft.follow(vec![parent.clone()], || {});
                 assert!(draft.first_state().is_none(), "the parent still takes writes");
             }
         }

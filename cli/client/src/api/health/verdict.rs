@@ -31,14 +31,14 @@ pub async fn survey_until_settled<F, E>(mut survey: impl FnMut() -> F) -> Result
 where
     F: Future<Output = Result<ClusterReport, E>>,
 {
-    let started = Instant::now();
-    loop {
-        let report = survey().await?;
-        if !report.may_be_between_leaders() || LEADERLESS_GRACE <= started.elapsed() {
-            return Ok(report);
-        }
+    let mut report = survey().await?;
+    // Counted from here, since one survey of busy nodes can take longer than the grace.
+    let seen_at = Instant::now();
+    while report.may_be_between_leaders() && seen_at.elapsed() < LEADERLESS_GRACE {
         sleep(POLL_INTERVAL).await;
+        report = survey().await?;
     }
+    Ok(report)
 }
 
 impl ClusterReport {

@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const UNFIT_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long the parents are kept for nodes that answer but make no progress with a child's snapshot, once a majority has one.
 const LAGGARD_TIME_MAX: Duration = Duration::from_secs(30);
-/// How long the drafts may take, or wait for memory, besides the time for their keys. A draft that is not ready by then
-/// cannot keep up.
+/// How long the drafts may wait for memory, or take to catch up after their first pass, besides the time for their keys.
+/// A draft that is not ready by then cannot keep up.
 const DRAFT_TIME_MIN: Duration = Duration::from_secs(60);
 const DRAFT_TIME_PER_KEY: Duration = Duration::from_micros(20);
 
@@ -117,8 +117,14 @@ impl<'a> ReshardDriver<'a> {
         if progress.iter().all(|(_, it)| *it == Some(ChildProgress::Drafted)) {
             return Some(enter(ReshardPhase::Decided));
         }
-        let is_late = self.has_lasted((operation, Obstacle::Drafts), short.is_none(), time_max);
-        is_late.then(|| cancel("a replica could not keep up with the writes".to_owned()))
+        let is_advancing = needed.iter().any(|node| reshard.children.iter().any(|it| self.is_advancing(*node, it)));
+        let is_late = self.has_lasted((operation, Obstacle::Drafts), short.is_none() && !is_advancing, time_max);
+        is_late.then(|| cancel("a replica could not keep up with the writes; try again when they are fewer".to_owned()))
+    }
+
+    /// Whether a node reports long work on a child that has not stalled.
+    fn is_advancing(&self, node: NodeId, child: &ShardRecord) -> bool {
+        self.membership.monitor.work_of(node, child.id()).is_some_and(|it| !it.is_stalled)
     }
 
     /// Notes whether an operation is held up, and returns whether it has been for `time` without a break.
@@ -138,8 +144,7 @@ impl<'a> ReshardDriver<'a> {
         let has_laggards = progress.concat().iter().any(|(_, it)| it.is_some_and(|it| it != ChildProgress::Saved));
         let is_saving = reshard.children.iter().zip(&progress).any(|(child, nodes)| {
             let mut laggards = nodes.iter().filter(|(_, it)| *it != Some(ChildProgress::Saved));
-            laggards
-                .any(|(node, _)| self.membership.monitor.work_of(*node, child.id()).is_some_and(|it| !it.is_stalled))
+            laggards.any(|(node, _)| self.is_advancing(*node, child))
         });
         let obstacle = (reshard.operation, Obstacle::Laggards);
         let is_overdue = self.has_lasted(obstacle, has_majorities && !is_saving, LAGGARD_TIME_MAX);
