@@ -106,7 +106,7 @@ async fn status_waits_briefly_for_a_change_of_leader_whichever_node_sees_it() {
     let settled = survey_until_settled(|| {
         let report = reports.next().ok_or("asked once too often");
         async move {
-            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
             report
         }
     });
