@@ -338,7 +338,7 @@ fn merge_waits_for_a_slow_draft_and_is_cancelled_if_one_stands_still() {
         let operation = hosts[0].begin_change(&merge).await.expect("it is planned");
         sleep(6 * PATIENCE).await;
         let why = wait_for_failure(&hosts[0], operation).await;
-        assert!(why.starts_with("a replica could not keep up"), "{why}");
+        assert!(why.starts_with("n3 has made no progress while collecting the keys of shard"), "{why}");
 
         disk.set_snapshot_time(20 * PATIENCE);
         let operation = hosts[0].begin_change(&merge).await.expect("it is planned");
@@ -350,6 +350,30 @@ fn merge_waits_for_a_slow_draft_and_is_cancelled_if_one_stands_still() {
         hosts[0].wait_for_operation(operation).await;
         assert_eq!(shards_of(&hosts[0]).len(), 1);
         assert_has_keys(&hosts[0], 50).await;
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn split_is_cancelled_if_a_node_restarts_during_every_draft() {
+    with_hosts(3, |mut hosts, fabric| async move {
+        bootstrap_shards(&hosts, 1).await;
+        hosts[2].machine.disk.set_snapshot_time(20 * PATIENCE);
+        let operation = hosts[0].begin_change(&Split { shard: SHARD }).await.expect("it is planned");
+        let has_ended =
+            |host: &SimHost| host.node.admin().operation_progress(operation).unwrap().record.ended.is_some();
+        for _ in 0..100 {
+            sleep(PATIENCE / 2).await;
+            if has_ended(&hosts[0]) {
+                break;
+            }
+            let disk = hosts.remove(2).crash().await;
+            hosts.push(start_host_on_disk(&fabric, 2, disk, &host_address(2)).await.expect("it starts again"));
+            hosts[2].machine.disk.set_snapshot_time(20 * PATIENCE);
+        }
+        let why = wait_for_failure(&hosts[0], operation).await;
+        assert!(why.starts_with("n3 could not keep up"), "{why}");
+        assert_eq!(shards_of(&hosts[0]), [SHARD]);
     });
 }
 

@@ -19,22 +19,27 @@ use tokio::time::{Instant, sleep};
 
 use crate::membership::LocalMembershipReconciler;
 use crate::placement::resharding::{nodes_taking_part, why_nodes_unfit};
+use crate::status::work::describe_work;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node may be unfit before a reshard that is not decided is cancelled: longer than a failover.
 const UNFIT_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long the parents are kept for nodes that answer but make no progress with a child's snapshot, once a majority has one.
 const LAGGARD_TIME_MAX: Duration = Duration::from_secs(30);
-/// How long the drafts may wait for memory, or take to catch up after their first pass, besides the time for their keys.
-/// A draft that is not ready by then cannot keep up.
+/// How long the drafts may wait for memory, or be unready while no first pass advances, besides the time for their keys.
 const DRAFT_TIME_MIN: Duration = Duration::from_secs(60);
 const DRAFT_TIME_PER_KEY: Duration = Duration::from_micros(20);
 
 /// Drives the splits and merges for one term as leader of shard 0.
 pub(in crate::membership) struct ReshardDriver<'a> {
     membership: &'a LocalMembershipReconciler,
-    /// Since when each operation has been held up, and by what.
-    waits: BTreeMap<(MembershipOperationId, Obstacle), Instant>,
+    /// How long each operation has been held up, and by what.
+    waits: BTreeMap<(MembershipOperationId, Obstacle), ObstacleWait>,
+}
+
+struct ObstacleWait {
+    lasted: Duration,
+    noted_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,12 +119,24 @@ impl<'a> ReshardDriver<'a> {
             let why = "a transaction waits for another shard, which does not answer; see `steadfast cluster status`";
             return Some(cancel(why.to_owned()));
         }
-        if progress.iter().all(|(_, it)| *it == Some(ChildProgress::Drafted)) {
+        let Some(&(late, _)) = progress.iter().find(|(_, it)| *it != Some(ChildProgress::Drafted)) else {
             return Some(enter(ReshardPhase::Decided));
-        }
+        };
         let is_advancing = needed.iter().any(|node| reshard.children.iter().any(|it| self.is_advancing(*node, it)));
-        let is_late = self.has_lasted((operation, Obstacle::Drafts), short.is_none() && !is_advancing, time_max);
-        is_late.then(|| cancel("a replica could not keep up with the writes; try again when they are fewer".to_owned()))
+        // The wait pauses and does not begin anew, or a node that restarts again and again would hold it up for ever.
+        if let Some(wait) = self.waits.get_mut(&(operation, Obstacle::Drafts)).filter(|_| is_advancing) {
+            wait.noted_at = Instant::now();
+        }
+        self.has_lasted((operation, Obstacle::Drafts), short.is_none(), time_max)
+            .then(|| cancel(self.why_late(late, reshard)))
+    }
+
+    fn why_late(&self, node: NodeId, reshard: &Reshard) -> String {
+        let mut work = reshard.children.iter().filter_map(|child| self.membership.monitor.work_of(node, child.id()));
+        match work.find(|it| it.is_stalled) {
+            Some(stalled) => format!("{}; check its log", describe_work(node, stalled)),
+            None => format!("{node} could not keep up; check its log, or try again when there are fewer writes"),
+        }
     }
 
     /// Whether a node reports long work on a child that has not stalled.
@@ -131,8 +148,12 @@ impl<'a> ReshardDriver<'a> {
     fn has_lasted(&mut self, wait: (MembershipOperationId, Obstacle), is_held_up: bool, time: Duration) -> bool {
         if !is_held_up {
             self.waits.remove(&wait);
+            return false;
         }
-        is_held_up && time <= self.waits.entry(wait).or_insert_with(Instant::now).elapsed()
+        let now = Instant::now();
+        let wait = self.waits.entry(wait).or_insert(ObstacleWait { lasted: Duration::ZERO, noted_at: now });
+        wait.lasted += now - std::mem::replace(&mut wait.noted_at, now);
+        time <= wait.lasted
     }
 
     async fn may_retire(&mut self, reshard: &Reshard) -> bool {
