@@ -24,12 +24,12 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, WalSequence};
 
-use super::LogEntry;
 use super::batch::{HEADER_BYTES, SegmentId, WalBatchHeader};
 use super::group_cache::lock_or_panic;
 use super::index::{WalIndex, WalPosition};
 use super::record::collect_group_entries;
 use super::segment::LiveWalSegment;
+use super::{LogEntry, WalEntryPayload};
 
 /// What the log holds, and the files that hold it.
 #[derive(Debug, Default)]
@@ -135,13 +135,17 @@ struct WalReadProgress {
 
 impl WalReadProgress {
     /// Takes `entry` if it is the first or fits in the bytes left, and returns whether it did.
-    fn try_push(&mut self, entry: LogEntry) -> bool {
+    fn try_push(&mut self, mut entry: LogEntry) -> bool {
         let left = self.bytes_left.checked_sub(entry.payload.bytes().len() as u64);
         if left.is_none() && !self.entries.is_empty() {
             return false;
         }
         self.bytes_left = left.unwrap_or(0);
         self.next += 1;
+        // A slice would keep all that was read with it in memory, which for a quiet group is a thousand times as much.
+        if let WalEntryPayload::Normal(bytes) | WalEntryPayload::Membership(bytes) = &mut entry.payload {
+            *bytes = Bytes::copy_from_slice(bytes);
+        }
         self.entries.push(entry);
         true
     }

@@ -52,6 +52,7 @@
 
 mod archive;
 mod batch;
+mod collector;
 mod disk_waits;
 mod group;
 mod group_cache;

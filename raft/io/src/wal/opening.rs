@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::archive::WalContents;
 use super::batch::{BLOCK_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader, read_segment_checksum_seed};
+use super::collector::EntryCollector;
 use super::group::{Wal, WalShared};
 use super::group_cache::{GroupLogCache, LogCachesByGroup, lock_or_panic};
 use super::recovery::{LastValidWalBatch, WalRecovery, read_whole_file};
@@ -167,5 +168,6 @@ fn new_tail(
         buffer: WalBatchBuffer::default(),
         has_unwritten_batch: false,
         retired_through: None,
+        collector: EntryCollector::default(),
     }
 }

@@ -11,8 +11,9 @@ use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::WalConfig;
-use super::archive::{self, WalContents};
+use super::archive::WalContents;
 use super::batch::{HEAD_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader};
+use super::collector::{EntryCollector, KeptEntries};
 use super::group_cache::lock_or_panic;
 use super::index::WalPosition;
 use super::record::{STATE_BYTES_MAX, WalRecord};
@@ -50,6 +51,7 @@ pub(super) struct WalSegmentAppender {
     pub(super) has_unwritten_batch: bool,
     /// Segments up to this id may be damaged, so they are freed as soon as snapshots allow.
     pub(super) retired_through: Option<SegmentId>,
+    pub(super) collector: EntryCollector,
 }
 
 impl WalSegmentAppender {
@@ -145,6 +147,7 @@ impl WalSegmentAppender {
         let shared = Arc::clone(&self.archive);
         let mut archive = lock_or_panic(&shared);
         for record in records {
+            self.collector.note(record);
             let fits = archive.index.apply(record, at);
             assert!(fits.is_ok(), "the handles let only records pass that fit: {record:?}");
         }
@@ -229,27 +232,40 @@ impl WalSegmentAppender {
     /// Frees the oldest segments if only a few entries of idle groups pin them, by relocating those groups' entries.
     /// Groups with more entries are made to snapshot instead.
     fn rewrite_oldest_segment_entries(&mut self) -> io::Result<()> {
-        let pinning: Vec<_> = {
-            let archive = self.lock_archive();
-            let oldest = archive.index.oldest_segment();
-            let is_long = 2.max(self.limits.soft_max / 2) < archive.live.len();
-            if !is_long || oldest <= self.retired_through || oldest == Some(self.segment) {
-                return Ok(());
-            }
-            let groups = archive.index.groups.iter();
-            let pinning = groups.filter(|(_, holding)| holding.oldest_segment() == oldest);
-            pinning.map(|(group, it)| (*group, it.summary.state, it.disk_bytes())).collect()
-        };
-        let bytes = pinning.iter().map(|(.., bytes)| bytes).sum::<u64>();
-        if self.config.segment_bytes / limits::LOG_REWRITE_DIVISOR < bytes {
+        let wanted = self.entries_to_rewrite();
+        let runs = self.config.segment_bytes / limits::LOG_REWRITE_DIVISOR / limits::LOG_INDEX_SPAN_BYTES;
+        // A pause is better than a full log.
+        let is_urgent = self.limits.is_well_over_soft_limit(self.lock_archive().live.len());
+        let runs_max = if is_urgent { usize::MAX } else { wanted.len() + usize::try_from(runs).expect("few") };
+        match self.collector.finish(&self.archive, &wanted, runs_max)? {
+            Some(records) if !records.is_empty() => self.compose_and_write(&records),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Reads a little of what the last segment's start has left unread, so that the next one's can relocate it.
+    pub(super) fn collect_entries_to_rewrite(&mut self) -> io::Result<()> {
+        if self.collector.is_idle() {
             return Ok(());
         }
-        let mut records = Vec::with_capacity(pinning.len());
-        for (group, state, _) in pinning {
-            let entries = archive::read_entries(&self.archive, group, state.start..state.next, u64::MAX)?;
-            records.push(WalRecord::Replace(group, state.start, entries.into()));
+        let wanted = self.entries_to_rewrite();
+        self.collector.read_one_run(&self.archive, &wanted)
+    }
+
+    /// Returns the entries of the groups that pin the oldest segment, or none if they are not worth relocating.
+    fn entries_to_rewrite(&self) -> KeptEntries {
+        let archive = self.lock_archive();
+        let oldest = archive.index.oldest_segment();
+        let is_long = 2.max(self.limits.soft_max / 2) < archive.live.len();
+        if !is_long || oldest <= self.retired_through || oldest == Some(self.segment) {
+            return KeptEntries::new();
         }
-        self.compose_and_write(&records)
+        let pinning = archive.index.groups.iter().filter(|(_, holding)| holding.oldest_segment() == oldest);
+        let bytes: u64 = pinning.clone().map(|(_, holding)| holding.disk_bytes()).sum();
+        if self.config.segment_bytes / limits::LOG_REWRITE_DIVISOR < bytes {
+            return KeptEntries::new();
+        }
+        pinning.map(|(group, it)| (*group, it.summary.state.start..it.summary.state.next)).collect()
     }
 
     /// Publishes the free space, and returns the groups that should snapshot.

@@ -62,7 +62,8 @@ impl Drop for SimFile {
 
 impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let _machine = self.lock_disk_state()?;
+        let mut machine = self.lock_disk_state()?;
+        machine.counts.reads += 1;
         Ok(self.file.lock().read_at(buffer, offset))
     }
 

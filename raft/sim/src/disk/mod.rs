@@ -86,6 +86,8 @@ pub enum SimDiskFailureMode {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SimDiskStats {
+    /// Calls that read from a file.
+    pub reads: u64,
     /// Calls that wrote to a file.
     pub writes: u64,
     /// Bytes that were written to files.

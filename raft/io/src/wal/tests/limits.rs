@@ -11,7 +11,7 @@ use crate::wal::record::WalRecord;
 use crate::wal::space::{WalSegmentCountLimits, snapshot_demand};
 
 /// Appends `bytes` to a group, if there is room, and lets it snapshot all of it twice.
-async fn append_and_purge(node: &RunningWal, shard: u32, index: u64, bytes: usize) {
+pub(super) async fn append_and_purge(node: &RunningWal, shard: u32, index: u64, bytes: usize) {
     let room = node.wal.reserve_for_proposal(bytes as u64).expect("there is room");
     append_durably(&node.group_log(shard), vec![sized_entry(1, index, bytes)]).await;
     drop(room);

@@ -7,6 +7,7 @@ use steadfast_sim::disk::SimDiskFailureMode;
 
 use super::super::archive::SegmentBatchReader;
 use super::super::record::{WalRecord, collect_group_entries};
+use super::limits::append_and_purge;
 use super::*;
 use crate::wal::group_cache::lock_or_panic;
 
@@ -153,6 +154,59 @@ fn wal_returns_the_last_entry_written_at_an_index() {
         let node = start_wal(&disk, 2, FORGETFUL).expect("it opens");
         assert_eq!(node.group_log(1).entries_in(0..99), expected);
     });
+}
+
+/// Readers bound their memory by the entries' bytes, which are few beside what is read to find a quiet group's.
+#[test]
+fn entries_from_disk_keep_no_other_bytes_in_memory() {
+    simulate(37, async {
+        let disk = SimDisk::new(37);
+        let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
+        append_each(&node.group_log(1), &distinct_entries(1, 0..20)).await;
+        node.stop().await;
+        let node = start_wal(&disk, 2, FORGETFUL).expect("it opens");
+        let entries = node.group_log(1).entries_in(0..99);
+        assert_eq!(entries, distinct_entries(1, 0..20));
+        for entry in entries {
+            let WalEntryPayload::Normal(bytes) = entry.payload else { panic!("{entry:?}") };
+            let own = bytes.try_into_mut().expect("it shares its buffer with no other entry");
+            assert_eq!(own.capacity(), own.len());
+        }
+    });
+}
+
+#[test]
+fn scattered_entries_are_relocated_with_few_reads_between_two_writes() {
+    let config = WalConfig { segments_max: Some(100), ..SMALL };
+    for truncated_at in (300..400).step_by(10) {
+        simulate(38, async {
+            let disk = SimDisk::new(38);
+            let node = start_wal(&disk, 1, config).expect("it opens");
+            let (quiet, mut expected) = (node.group_log(1), Vec::new());
+            for index in 0..800 {
+                let reads_before = disk.stats().reads;
+                if index == truncated_at {
+                    quiet.truncate_after(Some(1)).await.expect("it runs");
+                    let len = expected.len() as u64;
+                    expected.splice(2.., (2..len).map(|index| text_entry(2, index, "new")));
+                    append_durably(&quiet, expected[2..].to_vec()).await;
+                }
+                if index % 10 == 0 {
+                    let entry = text_entry(1 + u64::from(truncated_at <= index), expected.len() as u64, "few");
+                    append_durably(&quiet, vec![entry.clone()]).await;
+                    expected.push(entry);
+                }
+                append_and_purge(&node, 2, index, 3_000).await;
+                let reads = disk.stats().reads - reads_before;
+                assert!(reads <= 6, "{reads} reads at write {index}");
+            }
+            let stats = node.wal.stats();
+            assert!(stats.segments + 50 < stats.bytes / SMALL.segment_bytes, "they have moved: {stats:?}");
+            node.kill(&disk).await;
+            let node = start_wal(&disk, 2, config).expect("it opens");
+            assert_eq!(node.group_log(1).entries_in(0..999), expected, "truncated at {truncated_at}");
+        });
+    }
 }
 
 /// Freeing a segment relocates entries, and a full disk may delay that write for long.

@@ -340,7 +340,7 @@ fn sim_disk_is_deterministic_per_seed_and_counts_calls() {
         (read_file(&disk, FILE), disk.stats())
     };
     assert_eq!(run(), run());
-    assert_eq!(run().1, SimDiskStats { writes: 2, bytes: 8192, syncs: 2 });
+    assert_eq!(run().1, SimDiskStats { reads: 1, writes: 2, bytes: 8192, syncs: 2 });
 }
 
 #[test]
