@@ -1,5 +1,7 @@
 //! Replies beyond the ordinary limit, and pipelines that are sent before any reply is read.
 
+use super::sessions::number;
+use super::tracking::invalidate;
 use super::*;
 
 const MIB: usize = 1 << 20;
@@ -75,6 +77,31 @@ fn writes_and_scripts_return_large_replies_and_run_once() {
         assert!(replies.ends_with(&format!("*3\r\n:2\r\n{all}+OK\r\n")));
         assert!(client.run_encoded("LPOP m 150\r\nEXISTS m\r\n").await == all + ":0\r\n");
     });
+}
+
+#[test]
+fn large_reply_of_a_fenced_ephemeral_and_idempotent_transaction_is_recorded_and_tracked() {
+    for shards in [1, 6] {
+        with_port(shards, async |port| {
+            let mut client = RespTestClient::connect(&port);
+            let mut cache = RespTestClient::connect_and_track(&port, "").await;
+            let items = long_items();
+            let all = format!("*150\r\n{}", items.iter().map(|it| bulk(it)).collect::<String>());
+            push_items(&mut client, &items).await;
+            assert_eq!(cache.run_tracked("GET runs").await, "_");
+            let session = number(&mut client, "SESSION OPEN 60000").await;
+            let token = number(&mut client, &format!("LOCK job {session}")).await;
+            let modifiers = format!("FENCE job {token}\r\nEPHEMERAL {session}\r\nIDEMPOTENT once");
+            let transaction = format!("MULTI\r\n{modifiers}\r\nINCR runs\r\nLPOP l 150\r\nEXEC\r\n");
+            for _ in 0..2 {
+                let replies = client.run_encoded(&transaction).await;
+                assert!(replies.ends_with(&format!(":1\r\n{all}")), "{shards} shards: {replies:.200}");
+            }
+            assert_eq!(cache.pushes().await, invalidate("runs"));
+            let after = format!("GET runs\r\nEXISTS l\r\nSESSION CLOSE {session}\r\nEXISTS runs");
+            assert_eq!(client.run_inline(&after).await, "$1 1 :0 +OK :0");
+        });
+    }
 }
 
 #[test]

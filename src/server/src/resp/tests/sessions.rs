@@ -2,7 +2,7 @@
 
 use super::*;
 
-async fn number(client: &mut RespTestClient, command: &str) -> u64 {
+pub(super) async fn number(client: &mut RespTestClient, command: &str) -> u64 {
     let reply = client.run_inline(command).await;
     reply.strip_prefix(':').and_then(|it| it.parse().ok()).unwrap_or_else(|| panic!("{command}: {reply}"))
 }

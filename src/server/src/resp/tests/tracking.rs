@@ -11,12 +11,12 @@ use super::*;
 
 const FLUSH: &str = ">2 $10 invalidate _";
 
-fn invalidate(key: &str) -> String {
+pub(super) fn invalidate(key: &str) -> String {
     format!(">2 $10 invalidate *1 ${} {key}", key.len())
 }
 
 impl RespTestClient {
-    async fn connect_and_track(port: &Arc<RedisPortState>, options: &str) -> Self {
+    pub(super) async fn connect_and_track(port: &Arc<RedisPortState>, options: &str) -> Self {
         let mut client = Self::connect(port);
         let replies = client.run_inline(&format!("HELLO 3\r\nCLIENT TRACKING ON {options}")).await;
         assert!(replies.ends_with("+OK"), "{replies}");
