@@ -1,7 +1,7 @@
 //! Reads back the entries that the writer is about to relocate.
 //!
 //! A quiet group's few entries can lie all over a long log, and every write waits while the writer reads. So it reads
-//! them one [run](super::index) at a time, between its batches.
+//! them a few [runs](super::index) at a time, between its batches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

@@ -234,8 +234,9 @@ impl WalSegmentAppender {
     fn rewrite_oldest_segment_entries(&mut self) -> io::Result<()> {
         let wanted = self.entries_to_rewrite();
         let runs = self.config.segment_bytes / limits::LOG_REWRITE_DIVISOR / limits::LOG_INDEX_SPAN_BYTES;
-        // A pause is better than a full log.
-        let is_urgent = self.limits.is_well_over_soft_limit(self.lock_archive().live.len());
+        // A pause is better than a full log, which begins no further segment.
+        let is_urgent = self.limits.is_well_over_soft_limit(self.lock_archive().live.len())
+            || self.gauges.disk_room_bytes.load(Ordering::Relaxed) < 2 * self.config.segment_bytes;
         let runs_max = if is_urgent { usize::MAX } else { wanted.len() + usize::try_from(runs).expect("few") };
         match self.collector.finish(&self.archive, &wanted, runs_max)? {
             Some(records) if !records.is_empty() => self.compose_and_write(&records),
@@ -243,13 +244,15 @@ impl WalSegmentAppender {
         }
     }
 
-    /// Reads a little of what the last segment's start has left unread, so that the next one's can relocate it.
-    pub(super) fn collect_entries_to_rewrite(&mut self) -> io::Result<()> {
+    /// Reads a little of what the last segment's start has left unread, so that the next one's can relocate it. It
+    /// reads more after more `written_bytes`, among which new runs begin.
+    pub(super) fn collect_entries_to_rewrite(&mut self, written_bytes: usize) -> io::Result<()> {
         if self.collector.is_idle() {
             return Ok(());
         }
         let wanted = self.entries_to_rewrite();
-        self.collector.read_one_run(&self.archive, &wanted)
+        let spans = written_bytes as u64 / limits::LOG_INDEX_SPAN_BYTES;
+        (0..=spans).try_for_each(|_| self.collector.read_one_run(&self.archive, &wanted))
     }
 
     /// Returns the entries of the groups that pin the oldest segment, or none if they are not worth relocating.

@@ -355,7 +355,7 @@ impl WalWriter {
         // Upkeep comes after the callbacks, so that no client waits for it.
         let _call = self.begin_disk_call();
         self.preallocate_ahead()?;
-        self.tail.collect_entries_to_rewrite()?;
+        self.tail.collect_entries_to_rewrite(self.written_bytes)?;
         self.publish_space_and_snapshot_due()?;
         self.tail.gauges.subtract_queued_bytes(std::mem::take(&mut self.written_bytes));
         self.trim_caches();

@@ -209,6 +209,23 @@ fn scattered_entries_are_relocated_with_few_reads_between_two_writes() {
     }
 }
 
+#[test]
+fn scattered_entries_are_relocated_before_a_small_disk_is_full() {
+    simulate(39, async {
+        let disk = SimDisk::new(39);
+        let node = start_wal(&disk, 1, WalConfig { segments_max: Some(100), ..SMALL }).expect("it opens");
+        // The log counts as long at 50 segments, and collecting would take several more.
+        disk.set_free_bytes(53 * SMALL.segment_bytes);
+        for index in 0..800 {
+            if index % 10 == 0 {
+                append_durably(&node.group_log(1), vec![text_entry(1, index / 10, "few")]).await;
+            }
+            append_and_purge(&node, 2, index, 3_000).await;
+        }
+        assert_eq!(node.group_log(1).entries_in(0..99).len(), 80);
+    });
+}
+
 /// Freeing a segment relocates entries, and a full disk may delay that write for long.
 #[test]
 fn wal_entries_stay_readable_while_their_relocation_is_blocked() {
