@@ -44,7 +44,7 @@ pub struct RelocationCursor {
 pub enum RelocationStep {
     /// The walk has more to do.
     Paused,
-    /// The step did nothing, because a clone shares the state.
+    /// The step did nothing, because a clone or a workspace shares the next keys.
     Shared,
     Done,
 }

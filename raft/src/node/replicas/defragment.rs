@@ -62,6 +62,8 @@ pub(super) struct Defragmenter {
     /// The pages by the number of their region, and then by their place in it.
     regions: BTreeMap<usize, Vec<Page>>,
     is_moving: bool,
+    /// How much more the pass may copy. The chosen pages can have got more blocks since the count.
+    copied_bytes_left: u64,
     plugs: Vec<Vec<u8>>,
     step_work: usize,
 }
@@ -89,7 +91,7 @@ impl Defragmenter {
 
     /// Ends the count, and chooses the emptiest of the sparse pages, whose blocks have at most `copied_bytes_max`.
     fn choose_pages(&mut self, copied_bytes_max: u64) -> ChosenPages {
-        self.is_moving = true;
+        (self.is_moving, self.copied_bytes_left) = (true, copied_bytes_max);
         let mut classes = BTreeMap::<_, Vec<&mut Page>>::new();
         for page in self.regions.values_mut().flatten() {
             if let Some(class) = SizeClass::of(page.block_bytes as usize) {
@@ -139,7 +141,14 @@ impl Relocator for Defragmenter {
         if !self.is_moving {
             self.count(block);
         }
-        self.is_moving && self.step_work < STEP_WORK_MAX && self.is_in_chosen_page(block)
+        let is_wanted = self.is_moving
+            && self.step_work < STEP_WORK_MAX
+            && block.bytes as u64 <= self.copied_bytes_left
+            && self.is_in_chosen_page(block);
+        if is_wanted {
+            self.copied_bytes_left -= block.bytes as u64;
+        }
+        is_wanted
     }
 
     fn accepts(&mut self, copy: MemoryBlock) -> bool {
@@ -207,5 +216,12 @@ mod tests {
         let choice = defragmenter.choose_pages(5 * 2_048);
         assert_eq!(choice, ChosenPages { chosen_bytes: 2 * PAGE_BYTES as u64, left_bytes: PAGE_BYTES as u64 });
         assert_eq!(emptied_pages(&mut defragmenter), [3, 4]);
+    }
+
+    #[test]
+    fn blocks_that_the_count_has_missed_take_a_pass_no_further() {
+        let mut defragmenter = count_six_pages();
+        defragmenter.choose_pages(5 * 2_048);
+        assert_eq!((0..32).filter(|index| defragmenter.wants_moved(block(3, *index, 2_048))).count(), 5);
     }
 }

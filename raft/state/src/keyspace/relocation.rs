@@ -23,7 +23,7 @@ impl Keyspace {
         let mut index_entries = Vec::new();
         let roots = [self.stored.root_mut(), self.deadlines.root_mut(), self.field_deadlines.root_mut()];
         let Some(root) = roots.into_iter().nth(cursor.trees) else { return RelocationStep::Done };
-        if Arc::get_mut(root).is_none() {
+        if !owns_path(root, cursor.from.as_deref()) {
             return RelocationStep::Shared;
         }
         let mut walk = TreeWalk { relocator, index_entries: (cursor.trees == 0).then_some(&mut index_entries) };
@@ -59,7 +59,7 @@ impl TreeWalk<'_> {
         }
         let first = from.map_or(0, |from| child_index(children, from));
         for (index, child) in children.iter_mut().enumerate().skip(first) {
-            if first < index && self.relocator.is_step_over() {
+            if first < index && (self.relocator.is_step_over() || !owns_path(&child.node, None)) {
                 return Some(Arc::clone(&child.from));
             }
             let from = from.filter(|from| index == first && (index == 0 || *from != &*child.from));
@@ -72,6 +72,18 @@ impl TreeWalk<'_> {
         }
         None
     }
+}
+
+/// Whether no other tree shares a node on the way to the leaf of `from`, or else to the first leaf. A walk waits at such a
+/// node. If it went past, the pages of the keys below would seem empty.
+fn owns_path(node: &Arc<KeyTreeNode>, from: Option<&[u8]>) -> bool {
+    Arc::strong_count(node) == 1
+        && match &**node {
+            KeyTreeNode::Branch(children) => {
+                owns_path(&children[from.map_or(0, |from| child_index(children, from))].node, from)
+            }
+            KeyTreeNode::Leaf(_) => true,
+        }
 }
 
 /// Returns whether the key's own block has moved. A string that stays is not even read.
