@@ -92,17 +92,20 @@ fn nothing_moves_beside_a_clone() {
 #[test]
 fn a_walk_waits_at_the_keys_that_a_workspace_shares_and_misses_none() {
     for steps_before in [0, 1, 30] {
-        let mut state = large_state();
+        let mut state = initial_state();
+        for key in 1..6_000 {
+            apply(&mut state, batch_of(ReleaseVersion::LATEST, &[&format!("SET {key} plain")]));
+        }
         let (mut cursor, mut recorder) = (RelocationCursor::default(), Recorder::default());
         (0..steps_before).for_each(|_| _ = state.relocate(&mut cursor, &mut recorder));
         let workspace = state.workspace(state.now(), ReleaseVersion::LATEST);
-        apply(&mut state, batch_of(ReleaseVersion::LATEST, &["SET 0 written EX 9"]));
+        apply(&mut state, batch_of(ReleaseVersion::LATEST, &["SET 1 written"]));
         let mut steps = std::iter::repeat_with(|| state.relocate(&mut cursor, &mut recorder));
         assert_eq!(steps.find(|step| *step != RelocationStep::Paused), Some(RelocationStep::Shared));
         drop(workspace);
         while state.relocate(&mut cursor, &mut recorder) == RelocationStep::Paused {}
         let (offered, all) = (recorder.blocks.len(), walk(&mut state, false).len());
-        assert!(offered.abs_diff(all) <= 4, "{offered} of {all} blocks, after {steps_before} steps");
+        assert_eq!(offered, all, "after {steps_before} steps");
     }
 }
 
