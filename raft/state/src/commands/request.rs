@@ -7,6 +7,7 @@ use std::slice;
 use smallvec::SmallVec;
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot};
 
+use super::key::lease::revoke_lease_for_missed_update;
 use super::run_call;
 use super::string::increment::apply_increment;
 use crate::context::CommandContext;
@@ -218,6 +219,11 @@ pub(crate) fn execute(
         _ if succeeded => &request.commands[..],
         Atomicity::Transaction { otherwise, .. } => &otherwise[..],
         Atomicity::Single => {
+            // One that names a revision may be from an earlier lease's holder, which must not harm a later one.
+            if let [Condition { key, predicate: Predicate::Present }] = &request.conditions[..] {
+                let context = CommandContext::for_atomicity_mode(&request.mode);
+                revoke_lease_for_missed_update(&mut keyspace.begin_write(changes, context), key);
+            }
             let stored = request.conditions.first().and_then(|it| keyspace.get(&it.key));
             return Ok(WriteResult::ConditionFailed { current: stored.map(StoredKeyValue::revision) });
         }

@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::Encode;
 use steadfast_codec::types::{
-    ClusterId, Database, Key, LeaderTerm, LogTime, ReleaseVersion, ShardId, Slot, SlotMapEpoch, Value,
+    ClusterId, Database, Key, LeaderTerm, LogTime, ReleaseVersion, Revision, ShardId, Slot, SlotMapEpoch, Value,
 };
 use steadfast_state::commands::cross_shard::keyspace::{
     CrossShardError, CrossShardKeyspace, Interruption, ParticipantClient, ShardPart, WorkspaceHandle,
@@ -475,6 +475,39 @@ fn an_update_that_misses_its_key_revokes_a_miss_lease_since_release_0_6() {
         assert!(!revokes(command, ReleaseVersion::V0_5), "{command}");
     }
     assert!(!revokes("MC.SET a late CAS 999999", ReleaseVersion::V0_6), "an earlier holder harms no later one");
+}
+
+#[test]
+fn a_refused_msetex_xx_revokes_the_miss_leases_on_all_shards_and_stores_nothing() {
+    // The first three keys share a shard.
+    for keys in [["{a}1", "{a}2", "{a}3"], ["a", "b", "c"], ["c", "a", "b"], ["b", "c", "a"]] {
+        let ([stored, first, second], mut cluster) = (keys, Cluster::new());
+        let lease = format!("MISSLEASE {first} 5000|MISSLEASE {second} 5000");
+        cluster.commit(&format!("SET {stored} old|{lease}"));
+        let mut refuse = |option: &str| {
+            let update = format!("MSETEX 3 {stored} new {first} new {second} new {option}|GET {stored}");
+            assert_eq!(cluster.commit(&update), [RedisReply::Integer(0), RedisReply::Bytes("old".into())]);
+            cluster.commit(&lease).iter().filter(|reply| matches!(reply, RedisReply::Integer(1..))).count()
+        };
+        assert_eq!([refuse("NX"), refuse("EX 9 xx")], [0, 2], "{keys:?}");
+    }
+}
+
+#[test]
+fn a_write_on_condition_that_its_key_exists_revokes_a_miss_lease_since_release_0_6() {
+    let is_revoked = |predicate, release| {
+        let mut cluster = Cluster { release, ..Cluster::new() };
+        cluster.commit("MISSLEASE a 5000");
+        let value = Value::try_from(Bytes::from("new")).expect("it is short");
+        let put = KeyCommand::Put { key: key("a"), value, ttl: None };
+        let results = cluster.prepare_all(&[WriteRequest::single(put, Some(predicate))]);
+        assert_eq!(results, [WriteResult::ConditionFailed { current: None }]);
+        cluster.finish(true);
+        cluster.commit("MISSLEASE a 5000")[0] != RedisReply::Integer(-5_000)
+    };
+    assert!(is_revoked(Predicate::Present, ReleaseVersion::V0_6));
+    assert!(!is_revoked(Predicate::Present, ReleaseVersion::V0_5));
+    assert!(!is_revoked(Predicate::RevisionIs(Revision(999)), ReleaseVersion::V0_6), "it may be an earlier holder");
 }
 
 #[test]

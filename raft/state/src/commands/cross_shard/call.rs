@@ -21,6 +21,7 @@ use crate::commands::list::pop::{LPOP, RPOP};
 use crate::commands::list::push::{LPUSH, RPUSH};
 use crate::commands::set::change::{SADD, SREM};
 use crate::commands::set::get::{SCARD, SISMEMBER};
+use crate::commands::string::set::is_msetex_xx;
 use crate::commands::{CommandSpec, KeySplit, run_call};
 use crate::context::CommandContext;
 use crate::entry::call::{RedisCall, RedisReply};
@@ -43,7 +44,23 @@ impl CrossShardKeyspace {
         if output.is_err() || is_refused {
             self.roll_back_to(savepoint);
         }
+        if is_refused && is_msetex_xx(call) {
+            return self.revoke_leases(call, context).and(output).unwrap_or_else(RedisReply::from);
+        }
         output.unwrap_or_else(RedisReply::from)
+    }
+
+    /// Keeps only those parts of a refused update that miss a key. They store nothing, and revoke miss leases.
+    fn revoke_leases(&mut self, update: &RedisCall, context: CommandContext) -> Result<(), Failure> {
+        for (shard, part) in update.split(|key| self.owner_of(key)).into_iter().flat_map(|(parts, _)| parts) {
+            let savepoint = self.savepoint();
+            let reply = self.run_on(shard, &part, context);
+            if reply != Ok(RedisReply::Integer(0)) {
+                self.roll_back_to(savepoint);
+            }
+            reply?;
+        }
+        Ok(())
     }
 
     /// Runs calls that have one shard each, with one message per shard. `None` stands for a call that did not run,

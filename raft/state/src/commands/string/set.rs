@@ -7,7 +7,7 @@ use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_M
 use crate::commands::cost::CommandCost;
 use crate::commands::key::lease::revoke_lease_for_missed_update;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit, WriteCommandResult};
-use crate::entry::call::RedisReply;
+use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::StoredKeyValue;
@@ -139,12 +139,20 @@ pub(crate) const MSETEX: CommandSpec = CommandSpec {
                 for (key, value) in &pairs {
                     edit.put_and_report_if_existed(key, value, options.deadline(edit, key));
                 }
+            } else if options.must_exist == Some(true) {
+                pairs.iter().for_each(|(key, _)| revoke_lease_for_missed_update(edit, key));
             }
             Ok(RedisReply::Integer(may.into()))
         })
     }),
     ..MSET
 };
+
+/// Whether a valid call is an `MSETEX` with `XX`.
+pub(crate) fn is_msetex_xx(call: &RedisCall) -> bool {
+    let mut options = call.args.iter().skip(1 + 2 * call.keys().count());
+    call.name() == MSETEX.name && options.any(|option| option.eq_ignore_ascii_case(b"XX"))
+}
 
 #[derive(Debug, Default)]
 struct SetOptions {
