@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use steadfast_cluster::membership::changes::MembershipChangeRequest::SetReplicas;
-use steadfast_codec::types::{NodeId, ReplicaRole, Revision};
+use steadfast_codec::types::{NodeId, ReleaseVersion, ReplicaRole, Revision};
 use steadfast_raft::node::api::{BootstrapRequest, ReadConsistency};
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
+use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::memory::ProcessMemory;
 use tokio::time::{Instant, sleep};
 
@@ -35,6 +36,8 @@ thread_local! {
     static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
     /// The host whose process is above its aim, whatever the others measure.
     static SHORT_HOST: Cell<Option<usize>> = const { Cell::new(None) };
+    /// Whether hosts that start now walk through their keys before they evict.
+    static IS_DEFRAGMENTING: Cell<bool> = const { Cell::new(false) };
 }
 
 fn measure_memory<const HOST: usize>() -> u64 {
@@ -50,8 +53,9 @@ async fn start_so_many_lending_hosts(fabric: &SimNetwork, count: usize) -> Vec<S
         [measure_memory::<0>, measure_memory::<1>, measure_memory::<2>, measure_memory::<3>, measure_memory::<4>];
     let mut hosts = Vec::new();
     for (host, measure) in measures.into_iter().enumerate().take(count) {
+        let release_empty_pages = IS_DEFRAGMENTING.get().then_some::<fn()>(|| {});
         let options = SimHostOptions {
-            memory: Some(ProcessMemory::new(LIMIT_BYTES, measure)),
+            memory: Some(ProcessMemory { release_empty_pages, ..ProcessMemory::new(LIMIT_BYTES, measure) }),
             memory_bytes_max: Some(OWN_BYTES),
             lendable_bytes: LENDABLE_BYTES,
             ..SimHostOptions::default()
@@ -178,6 +182,31 @@ fn a_cache_at_its_limit_does_not_shrink_beside_a_clone() {
         sleep(Duration::from_secs(10)).await;
         assert!(tenths_of_mib(&hosts[0]) <= 40, "{}", tenths_of_mib(&hosts[0]));
     });
+}
+
+/// A long script across shards has a workspace on its coordinator's node, which need not lead the shards.
+#[test]
+fn a_cache_shrinks_beside_a_workspace_only_near_its_limit() {
+    for nears_limit in [false, true] {
+        with_hosts(0, move |_, fabric| async move {
+            IS_DEFRAGMENTING.set(true);
+            RESIDENT_BYTES.set(0);
+            let hosts = start_full_cache(&fabric, EvictionPolicy::AllKeysLru).await;
+            let workspace_of = |state: &ShardStateMachine| state.workspace(state.now(), ReleaseVersion::LATEST);
+            let replicas = hosts.iter().flat_map(|host| host.node.inner.replicas.serving());
+            let mut workspaces: Vec<_> = replicas.map(|it| workspace_of(&it.read_applied_state().state)).collect();
+            RESIDENT_BYTES.set(13 * MIB);
+            sleep(Duration::from_secs(10)).await;
+            assert!(57 <= tenths_of_mib(&hosts[0]), "{}", tenths_of_mib(&hosts[0]));
+            if nears_limit {
+                RESIDENT_BYTES.set(15 * MIB - 1);
+            } else {
+                workspaces.clear();
+            }
+            sleep(Duration::from_secs(20)).await;
+            assert!(tenths_of_mib(&hosts[0]) <= 40, "{}", tenths_of_mib(&hosts[0]));
+        });
+    }
 }
 
 /// A new replica that applies a long log passes through the sizes that its shard once had.

@@ -13,9 +13,11 @@
 //! allocated, and kept until the walk ends.
 //!
 //! A copy can also get a new page, as when the gaps are in another thread's pages, and the old ones are freed only towards
-//! the end of the walk. So a pass copies no more than the process has room for, and leaves the rest to the next.
+//! the end of the walk. So a pass takes no more for its copies and its list of plugs than the process has room for, and
+//! leaves the rest to the next.
 
 use std::collections::BTreeMap;
+use std::mem::MaybeUninit;
 
 use steadfast_state::relocation::{MemoryBlock, Relocator};
 use steadfast_sys::memory::SizeClass;
@@ -35,6 +37,11 @@ const MOVE_WORK: usize = 100;
 const MOVED_BYTES_PER_WORK: usize = 64;
 /// A step ends only between two keys. Of a huge collection, it moves only a part.
 const STEP_WORK_MAX: usize = 32 * STEP_WORK;
+/// What the list of plugs takes for each.
+const PLUG_BYTES: u64 = size_of::<Plug>() as u64;
+
+/// A block that is allocated only so that no copy gets it.
+type Plug = Box<[MaybeUninit<u8>]>;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Page {
@@ -64,7 +71,10 @@ pub(super) struct Defragmenter {
     is_moving: bool,
     /// How much more the pass may copy. The chosen pages can have got more blocks since the count.
     copied_bytes_left: u64,
-    plugs: Vec<Vec<u8>>,
+    /// Whether a block has stayed in a chosen page for that reason.
+    is_cut_short: bool,
+    /// It has room for every block of the chosen pages, since a vector that grows is in memory twice.
+    plugs: Vec<Plug>,
     step_work: usize,
 }
 
@@ -74,24 +84,23 @@ fn place_of(address: usize, class: SizeClass) -> (usize, usize) {
 }
 
 impl Defragmenter {
-    /// Empties sparse pages if they have at least `bytes_min`, but copies at most `copied_bytes_max`. Returns whether it
-    /// has left some for that reason. `None`: a replica has lasting clones, and keeps its blocks.
-    pub(super) async fn run(shards: &[Shard], bytes_min: u64, copied_bytes_max: u64) -> Option<bool> {
+    /// Empties sparse pages if they have at least `bytes_min`, but takes at most `taken_bytes_max` for that. Returns
+    /// whether it has left some for that reason. `None`: a lasting clone or workspace shares a replica's blocks.
+    pub(super) async fn run(shards: &[Shard], bytes_min: u64, taken_bytes_max: u64) -> Option<bool> {
         let mut defragmenter = Self::default();
         for shard in shards {
             defragmenter = shard.relocate(defragmenter).await?;
         }
-        let ChosenPages { chosen_bytes, left_bytes } = defragmenter.choose_pages(copied_bytes_max);
+        let ChosenPages { chosen_bytes, left_bytes } = defragmenter.choose_pages(taken_bytes_max);
         tracing::debug!(chosen_bytes, left_bytes, "counted the allocator's sparse pages");
         for shard in shards.iter().filter(|_| bytes_min <= chosen_bytes + left_bytes) {
             defragmenter = shard.relocate(defragmenter).await?;
         }
-        Some(bytes_min <= left_bytes)
+        Some(bytes_min <= left_bytes || defragmenter.is_cut_short)
     }
 
-    /// Ends the count, and chooses the emptiest of the sparse pages, whose blocks have at most `copied_bytes_max`.
-    fn choose_pages(&mut self, copied_bytes_max: u64) -> ChosenPages {
-        (self.is_moving, self.copied_bytes_left) = (true, copied_bytes_max);
+    /// Ends the count, and chooses the emptiest of the sparse pages, whose copies and plugs fit into `taken_bytes_max`.
+    fn choose_pages(&mut self, taken_bytes_max: u64) -> ChosenPages {
         let mut classes = BTreeMap::<_, Vec<&mut Page>>::new();
         for page in self.regions.values_mut().flatten() {
             if let Some(class) = SizeClass::of(page.block_bytes as usize) {
@@ -109,12 +118,17 @@ impl Defragmenter {
             sparse.extend(pages.into_iter().take(spare).map(|page| (page, class.page_bytes as u64)));
         }
         sparse.sort_by_key(|(page, page_bytes)| page.used_bytes() * 100 / page_bytes);
-        let (mut choice, mut copied_bytes) = (ChosenPages::default(), 0);
+        let (mut choice, mut taken_bytes, mut plugs_max) = (ChosenPages::default(), 0, 0);
         for (page, page_bytes) in sparse {
-            copied_bytes += page.used_bytes();
-            page.is_chosen = copied_bytes <= copied_bytes_max;
+            // A block that has been moved can need a plug too.
+            let plugs = page_bytes / u64::from(page.block_bytes);
+            taken_bytes += page.used_bytes() + plugs * PLUG_BYTES;
+            page.is_chosen = taken_bytes <= taken_bytes_max;
+            plugs_max += if page.is_chosen { plugs } else { 0 };
             *if page.is_chosen { &mut choice.chosen_bytes } else { &mut choice.left_bytes } += page_bytes;
         }
+        self.plugs = Vec::with_capacity(usize::try_from(plugs_max).expect("the blocks are in memory"));
+        (self.is_moving, self.copied_bytes_left) = (true, taken_bytes_max - plugs_max * PLUG_BYTES);
         choice
     }
 
@@ -140,15 +154,18 @@ impl Relocator for Defragmenter {
         self.step_work += 1;
         if !self.is_moving {
             self.count(block);
+            return false;
         }
-        let is_wanted = self.is_moving
-            && self.step_work < STEP_WORK_MAX
-            && block.bytes as u64 <= self.copied_bytes_left
-            && self.is_in_chosen_page(block);
-        if is_wanted {
-            self.copied_bytes_left -= block.bytes as u64;
+        if STEP_WORK_MAX <= self.step_work || !self.is_in_chosen_page(block) {
+            return false;
         }
-        is_wanted
+        let block_bytes = SizeClass::of(block.bytes).map_or(block.bytes, |class| class.block_bytes);
+        let Some(left_bytes) = self.copied_bytes_left.checked_sub(block_bytes as u64) else {
+            self.is_cut_short = true;
+            return false;
+        };
+        self.copied_bytes_left = left_bytes;
+        true
     }
 
     fn accepts(&mut self, copy: MemoryBlock) -> bool {
@@ -156,14 +173,15 @@ impl Relocator for Defragmenter {
         if !self.is_in_chosen_page(copy) {
             return true;
         }
-        loop {
-            let plug = Vec::<u8>::with_capacity(copy.bytes);
+        while self.step_work < STEP_WORK_MAX && self.plugs.len() < self.plugs.capacity() {
+            let plug: Plug = Box::new_uninit_slice(copy.bytes);
             if !self.is_in_chosen_page(MemoryBlock { address: plug.as_ptr().addr(), ..copy }) {
                 return false;
             }
             self.step_work += 1;
             self.plugs.push(plug);
         }
+        true
     }
 
     fn is_step_over(&self) -> bool {
@@ -213,15 +231,26 @@ mod tests {
     #[test]
     fn a_pass_copies_no_more_than_it_has_room_for() {
         let mut defragmenter = count_six_pages();
-        let choice = defragmenter.choose_pages(5 * 2_048);
+        let choice = defragmenter.choose_pages(5 * 2_048 + 2 * 32 * PLUG_BYTES);
         assert_eq!(choice, ChosenPages { chosen_bytes: 2 * PAGE_BYTES as u64, left_bytes: PAGE_BYTES as u64 });
         assert_eq!(emptied_pages(&mut defragmenter), [3, 4]);
+        assert!(!defragmenter.is_cut_short);
     }
 
     #[test]
     fn blocks_that_the_count_has_missed_take_a_pass_no_further() {
         let mut defragmenter = count_six_pages();
-        defragmenter.choose_pages(5 * 2_048);
+        defragmenter.choose_pages(5 * 2_048 + 2 * 32 * PLUG_BYTES);
         assert_eq!((0..32).filter(|index| defragmenter.wants_moved(block(3, *index, 2_048))).count(), 5);
+        assert!(defragmenter.is_cut_short);
+    }
+
+    #[test]
+    fn the_gaps_between_few_small_blocks_count_against_the_room_of_a_pass() {
+        const ROOM_BYTES: u64 = 1 << 20;
+        let mut defragmenter = Defragmenter::default();
+        (0..1_000).for_each(|page| _ = defragmenter.wants_moved(block(page, 0, 32)));
+        let gaps = defragmenter.choose_pages(ROOM_BYTES).chosen_bytes / 32;
+        assert!((ROOM_BYTES / 2..=ROOM_BYTES).contains(&(gaps * PLUG_BYTES)), "{gaps} gaps");
     }
 }

@@ -104,13 +104,13 @@ impl LocalReplicas {
         let excess_bytes =
             || u64::try_from(headroom.excess_bytes(shortage.wanted_bytes)).ok().filter(|bytes| 0 < *bytes);
         self.release_empty_pages().await;
-        if excess_bytes().is_some() {
-            self.defragment(step_bytes).await;
-        }
+        let is_defragmented = excess_bytes().is_none() || self.defragment(step_bytes).await;
         let has_clones = || self.serving_data_shards().iter().any(Shard::has_clones);
         if is_limited
             && self.capacity.evicts()
             && !self.must_keep_loan(headroom)
+            // The excess may be sparse pages, or what a workspace retains. Neither is worth any keys while there is room.
+            && (is_defragmented || headroom.is_nearly_used_up())
             && timeout(CLONE_WAIT_MAX, headroom::wait_while(has_clones)).await.is_ok()
             && let Some(bytes) = excess_bytes()
         {
@@ -159,17 +159,18 @@ impl LocalReplicas {
         self.capacity.is_following() && !headroom.is_used_up()
     }
 
-    /// Takes passes until the sparse pages are gone, or a pass frees nothing.
-    async fn defragment(&self, bytes_min: u64) {
+    /// Takes passes until the sparse pages are gone, or a pass frees nothing. Returns false if a pass was given up.
+    async fn defragment(&self, bytes_min: u64) -> bool {
         let headroom = MemoryHeadroom(self.ctx.io.memory.filter(|memory| memory.release_empty_pages.is_some()));
         while headroom.is_limited() {
             let before_bytes = headroom.resident_bytes();
             let has_left = Defragmenter::run(&self.serving_data_shards(), bytes_min, headroom.copied_bytes_max()).await;
             self.release_empty_pages().await;
             if has_left != Some(true) || before_bytes <= headroom.resident_bytes() {
-                break;
+                return has_left.is_some();
             }
         }
+        true
     }
 
     /// A page whose last block another thread has freed stays with its own thread, until that looks.
