@@ -107,6 +107,23 @@ fn a_share_that_disagrees_leaves_all_shards_unchanged() {
 }
 
 #[test]
+fn a_refused_update_revokes_the_miss_lease_of_its_missing_key() {
+    with_five_nodes(1, async |hosts, _, [a, b, c, d, ..]| {
+        for [stored, missing, first, second] in [[a, b, a, b], [c, d, d, c]] {
+            call(&hosts[0], &["SET", stored, "old"]).await.expect("it is stored");
+            let gets_lease = async || {
+                matches!(call(&hosts[1], &["MISSLEASE", missing, "60000"]).await, Ok(RedisReply::Integer(1..)))
+            };
+            assert_eq!([gets_lease().await, gets_lease().await], [true, false]);
+            let refused = call(&hosts[0], &["MSETEX", "2", first, "new", second, "new", "XX"]).await;
+            assert_eq!(refused, Ok(RedisReply::Integer(0)));
+            assert!(gets_lease().await);
+            assert_eq!(call(&hosts[1], &["MGET", stored, missing]).await, Ok(values(&["old", ""])));
+        }
+    });
+}
+
+#[test]
 fn a_decided_commit_is_applied_although_its_node_has_gone() {
     with_five_nodes(1, async |hosts, _, [a, b, ..]| {
         let leaders = [a, b].map(|key| leader_of(hosts, shard_of(hosts, key)));

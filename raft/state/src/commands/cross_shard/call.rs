@@ -53,9 +53,10 @@ impl CrossShardKeyspace {
     /// Keeps only those parts of a refused update that miss a key. They store nothing, and revoke miss leases.
     fn revoke_leases(&mut self, update: &RedisCall, context: CommandContext) -> Result<(), Failure> {
         for (shard, part) in update.split(|key| self.owner_of(key)).into_iter().flat_map(|(parts, _)| parts) {
-            let savepoint = self.savepoint();
-            let reply = self.run_on(shard, &part, context);
-            if reply != Ok(RedisReply::Integer(0)) {
+            let (savepoint, write) = (self.savepoint(), self.call_as_write(&part, context));
+            let reply = self.run_writes(shard, vec![write], usize::MAX).map(|mut it| it.pop().and_then(reply_of));
+            // A part that has found all its keys has stored them, or was refused for a limit.
+            if reply != Ok(Some(RedisReply::Integer(0))) {
                 self.roll_back_to(savepoint);
             }
             reply?;

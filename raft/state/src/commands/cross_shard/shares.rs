@@ -12,6 +12,7 @@ use steadfast_codec::{CollectMap, Encode, limits};
 use super::split::ReplyMerge;
 use crate::commands::KeySplit;
 use crate::commands::request::begins_with_checkpoint;
+use crate::commands::string::set::is_msetex_xx;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::reply::{KeyCommandResult, WriteResult};
 use crate::entry::request::{Atomicity, KeyCommand, WriteRequest};
@@ -89,6 +90,8 @@ impl<'a> Shares<'a> {
             _ => {
                 (self.request.commands.len(), self.request.conditions.len()) == (1, 0)
                     && result.call_replies().eq([&RedisReply::Integer(0)])
+                    // Its refusal revokes miss leases, which is left to the coordinator.
+                    && !self.request.calls().any(is_msetex_xx)
             }
         }
     }
