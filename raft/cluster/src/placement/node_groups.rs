@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   a master stops serving     another node of its group takes its place
-//!   a master begins to leave   likewise, so that it can redirect its clients while it still runs
-//!   a node comes or goes       it joins the smallest group, or leaves its own
+//!   a node begins to leave     its group's newest node takes over, and the others redirect their clients
+//!   a node comes or goes       it joins the smallest group, or leaves its own, whose master may then be a better one
 //!   ... and replicas rest      the slots are divided anew, if the number of groups changes or much is gained
 //! ```
 //!
@@ -52,13 +52,20 @@ pub(crate) fn next_node_groups(
     planner.update_members(&mut next.groups);
     next.is_matched &= next.groups == recorded.groups;
     for (group, before) in next.groups.iter_mut().zip(&recorded.groups) {
-        let master = before.nodes[0];
-        if !group.nodes.contains(&master) || !serving.contains(&master) {
+        let (master, heir) = (before.nodes[0], planner.heir_position(group));
+        let has_shrunk = before.nodes.iter().any(|node| !group.nodes.contains(node));
+        let is_master_lost = !group.nodes.contains(&master) || !serving.contains(&master);
+        if let Some(at) = heir {
+            group.nodes[..=at].rotate_right(1);
+        } else if is_master_lost || has_shrunk && planner.has_better_master(group) {
             planner.choose_master(group);
-        } else {
-            planner.hand_over_if_leaving(group);
+        }
+        if heir.is_some() || has_shrunk {
+            next.redirecting.extend(&group.nodes);
         }
     }
+    next.redirecting.sort_unstable();
+    next.redirecting.dedup();
     let is_urgent = next.groups.iter().any(|it| it.nodes.is_empty()) || next.groups.is_empty() && planner.count() == 1;
     if is_urgent || !next.is_matched && is_at_rest() {
         let formed = planner.form(&next.groups);
@@ -175,17 +182,25 @@ impl GroupPlanner<'_> {
         }
     }
 
-    /// Replaces a master that is leaving: by its successor, which gets its replicas, or else by a node that stays. Some
-    /// clients read the map only after an error, and once the master has gone, so may every other node that they know.
-    fn hand_over_if_leaving(&self, group: &mut NodeGroup) {
+    /// Returns who must be the master while a node of the group is leaving: the newest that stays, such as a successor.
+    /// Some clients read the map only after `MOVED`. One whose master never changes would in time know no other node, and
+    /// one whose master is the newest has seen all others.
+    fn heir_position(&self, group: &NodeGroup) -> Option<usize> {
         let phase = |node: &NodeId| self.map.nodes()[node].phase;
-        let NodePhase::Leaving { replacement } = phase(&group.nodes[0]) else { return };
         let stays = |node: &NodeId| phase(node) == NodePhase::Active && self.serving.contains(node);
-        if replacement.is_none() && group.nodes.iter().any(stays) {
-            self.choose_master(group);
-        } else if let Some(at) = group.nodes.iter().position(|node| Some(*node) == replacement && stays(node)) {
-            group.nodes[..=at].rotate_right(1);
-        }
+        let is_ready_to_leave = |node| {
+            let has_joined = |successor| group.nodes.contains(&successor) && stays(&successor);
+            matches!(phase(node), NodePhase::Leaving { replacement } if replacement.is_none_or(has_joined))
+        };
+        let newest = (0..group.nodes.len()).filter(|at| stays(&group.nodes[*at])).max_by_key(|at| group.nodes[*at]);
+        newest.filter(|_| group.nodes.iter().any(is_ready_to_leave))
+    }
+
+    /// Whether one of a group's replicas would forward less than its master.
+    fn has_better_master(&self, group: &NodeGroup) -> bool {
+        let local_slots = |node: &NodeId| self.local_slots(*node, &group.slots);
+        let serving = group.nodes.iter().filter(|node| self.serving.contains(node));
+        group.nodes.first().map(local_slots) < serving.map(local_slots).max()
     }
 
     /// Puts the best of a group's serving nodes first. Sentinel's clients draw the leaders to their master too.

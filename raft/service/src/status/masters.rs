@@ -2,7 +2,7 @@
 //!
 //! Any node accepts every command, but a switch makes clients drop their connections and resend what was in flight. So
 //! the choice is kept in the cluster map, and the leader of shard 0 changes it only once a master has stopped serving.
-//! A group's master also changes when it begins to leave the cluster.
+//! A group's master also changes when one of its nodes leaves the cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

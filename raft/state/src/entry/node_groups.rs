@@ -16,8 +16,8 @@ pub struct NodeGroups {
     pub regroupings: u64,
     /// Whether the groups have been compared with the placement of replicas since a node last came or went.
     pub is_matched: bool,
-    /// The replicas that a map from before the last regrouping may show as masters, and no later one does. They answer
-    /// `MOVED`: nothing else makes a client read the map again, and it would count their group's keys twice.
+    /// The replicas that only an outdated map shows as masters. They answer `MOVED`, since nothing else makes a client
+    /// read the map again. After a regrouping it would count keys twice, and as nodes leave it would know too few.
     pub redirecting: Vec<NodeId>,
     pub groups: Vec<NodeGroup>,
 }

@@ -189,7 +189,7 @@ fn a_master_that_leaves_sends_its_clients_to_a_node_that_stays_while_it_still_ru
     cluster.run_until_stable();
     cluster.up.reachable.remove(&node);
     let left = cluster.regroup();
-    assert_eq!((left.groups[0].nodes[0], left.redirecting.len()), (leaving.groups[0].nodes[0], 0));
+    assert_eq!(left.groups[0].nodes[0], successor);
 }
 
 #[test]
@@ -204,4 +204,90 @@ fn a_master_whose_successor_never_joins_stays_the_master() {
     assert_eq!(cluster.map.nodes()[&node].phase, NodePhase::Active);
     let groups = cluster.regroup();
     assert_eq!((groups.groups[0].nodes[0], groups.redirecting.len()), (node, 0), "a client's old map must stay right");
+}
+
+/// A client that reads the slot map only after a `MOVED`. The map omits the replicas that are down.
+struct MapReader {
+    /// The master of each group, and then its replicas.
+    known: Vec<Vec<NodeId>>,
+}
+
+impl MapReader {
+    fn new(cluster: &PlacementTestCluster, groups: &NodeGroups) -> Self {
+        let shown = |it: &NodeGroup| it.nodes.iter().copied().filter(|it| cluster.up.reachable.contains(it)).collect();
+        Self { known: groups.groups.iter().map(shown).collect() }
+    }
+
+    fn ask_masters(&mut self, cluster: &PlacementTestCluster, groups: &NodeGroups) {
+        let is_redirected = |(known, group): (&Vec<NodeId>, &NodeGroup)| {
+            known[0] != group.nodes[0] && (!group.nodes.contains(&known[0]) || groups.redirecting.contains(&known[0]))
+        };
+        if self.known.iter().zip(&groups.groups).any(is_redirected) {
+            *self = Self::new(cluster, groups);
+        }
+    }
+}
+
+impl PlacementTestCluster {
+    /// Has a new machine take a node's place, in one operation or in two, while clients send commands.
+    fn renew(&mut self, node: NodeId, is_replaced: bool, clients: &mut [MapReader]) -> NodeGroups {
+        let zone = self.map.nodes()[&node].zone.clone();
+        if is_replaced {
+            let addresses = node_addresses(self.map.last_node_id().0 + 1);
+            self.plan_and_begin(MembershipRequest::Replace { node, addresses, zone }).unwrap();
+            self.join_new_node();
+        } else {
+            self.add_node_in_zone(&zone);
+            self.settle_and_regroup();
+            self.plan_and_begin(MembershipRequest::Remove { node }).unwrap();
+        }
+        let leaving = self.regroup();
+        clients.iter_mut().for_each(|it| it.ask_masters(self, &leaving));
+        self.run_until_stable();
+        self.up.reachable.remove(&node);
+        let left = self.settle_and_regroup();
+        clients.iter_mut().for_each(|it| it.ask_masters(self, &left));
+        left
+    }
+}
+
+#[test]
+fn clients_can_lose_a_zone_in_whichever_order_the_nodes_are_renewed() {
+    let shapes = [(3, true), (3, false), (5, true), (6, true), (6, false)];
+    for (order, (nodes, is_replaced)) in (0..64).flat_map(|order| shapes.map(|it| (order, it))) {
+        let mut cluster = PlacementTestCluster::new(nodes, 2);
+        for (node, zone) in (1..=nodes).map(NodeId).zip("abcabc".chars()) {
+            cluster.apply_command(&MetaCommand::SetZone { node, zone: zone.into() });
+        }
+        let mut groups = cluster.settle_and_regroup();
+        let mut clients = vec![MapReader::new(&cluster, &groups)];
+        for choice in [order % 4, order / 4 % 4, order / 16, 1, 1] {
+            // A client reads the map during a failover.
+            if choice == 3 {
+                let master = groups.groups[0].nodes[0];
+                cluster.up.reachable.remove(&master);
+                groups = cluster.regroup();
+                clients.push(MapReader::new(&cluster, &groups));
+                cluster.up.reachable.insert(master);
+            }
+            let members: Vec<_> = groups.groups.iter().flat_map(|group| group.nodes.clone()).collect();
+            groups = cluster.renew(members[(choice + order % 2 * 2) % members.len()], is_replaced, &mut clients);
+            for MapReader { known } in &clients {
+                let records = known.iter().flatten().filter_map(|node| cluster.map.nodes().get(node));
+                let zones: BTreeSet<_> = records.map(|it| &it.zone).collect();
+                assert!(1 < zones.len(), "order {order}: a client knows {known:?} of {groups:?}");
+            }
+            clients.push(MapReader::new(&cluster, &groups));
+        }
+    }
+}
+
+#[test]
+fn a_master_returns_after_a_replacement_if_the_successor_would_forward_more() {
+    let mut cluster = PlacementTestCluster::new(9, 9);
+    let before = cluster.settle_and_regroup();
+    for group in &before.groups {
+        let after = cluster.renew(group.nodes[2], true, &mut []);
+        assert_eq!((after.regroupings, cluster.forwarded_percent(&after)), (1, cluster.forwarded_percent(&before)));
+    }
 }
