@@ -3,7 +3,7 @@
 //! ```text
 //!   a master stops serving     another node of its group takes its place
 //!   a node begins to leave     its group's newest node takes over, and the others redirect their clients
-//!   a node comes or goes       it joins the smallest group, or leaves its own, whose master may then be a better one
+//!   a node comes or goes       it joins the smallest group, or leaves its own to the newest of those that forward least
 //!   ... and replicas rest      the slots are divided anew, if the number of groups changes or much is gained
 //! ```
 //!
@@ -52,16 +52,12 @@ pub(crate) fn next_node_groups(
     planner.update_members(&mut next.groups);
     next.is_matched &= next.groups == recorded.groups;
     for (group, before) in next.groups.iter_mut().zip(&recorded.groups) {
-        let (master, heir) = (before.nodes[0], planner.heir_position(group));
-        let has_shrunk = before.nodes.iter().any(|node| !group.nodes.contains(node));
-        let is_master_lost = !group.nodes.contains(&master) || !serving.contains(&master);
-        if let Some(at) = heir {
+        let master = before.nodes[0];
+        if let Some(at) = planner.heir_position(before, group) {
             group.nodes[..=at].rotate_right(1);
-        } else if is_master_lost || has_shrunk && planner.has_better_master(group) {
-            planner.choose_master(group);
-        }
-        if heir.is_some() || has_shrunk {
             next.redirecting.extend(&group.nodes);
+        } else if !group.nodes.contains(&master) || !serving.contains(&master) {
+            planner.choose_master(group);
         }
     }
     next.redirecting.sort_unstable();
@@ -182,25 +178,25 @@ impl GroupPlanner<'_> {
         }
     }
 
-    /// Returns who must be the master while a node of the group is leaving: the newest that stays, such as a successor.
-    /// Some clients read the map only after `MOVED`. One whose master never changes would in time know no other node, and
-    /// one whose master is the newest has seen all others.
-    fn heir_position(&self, group: &NodeGroup) -> Option<usize> {
+    /// Returns who must be the master because a node is leaving the group, or has just left: the newest that stays, such
+    /// as a successor. Some clients read the map only after `MOVED`, and would in time know no node but their master.
+    fn heir_position(&self, before: &NodeGroup, group: &NodeGroup) -> Option<usize> {
         let phase = |node: &NodeId| self.map.nodes()[node].phase;
         let stays = |node: &NodeId| phase(node) == NodePhase::Active && self.serving.contains(node);
         let is_ready_to_leave = |node| {
             let has_joined = |successor| group.nodes.contains(&successor) && stays(&successor);
             matches!(phase(node), NodePhase::Leaving { replacement } if replacement.is_none_or(has_joined))
         };
-        let newest = (0..group.nodes.len()).filter(|at| stays(&group.nodes[*at])).max_by_key(|at| group.nodes[*at]);
-        newest.filter(|_| group.nodes.iter().any(is_ready_to_leave))
-    }
-
-    /// Whether one of a group's replicas would forward less than its master.
-    fn has_better_master(&self, group: &NodeGroup) -> bool {
-        let local_slots = |node: &NodeId| self.local_slots(*node, &group.slots);
-        let serving = group.nodes.iter().filter(|node| self.serving.contains(node));
-        group.nodes.first().map(local_slots) < serving.map(local_slots).max()
+        let staying = group.nodes.iter().enumerate().filter(|(_, node)| stays(node));
+        let heir = if group.nodes.iter().any(is_ready_to_leave) {
+            staying.max_by_key(|(_, node)| **node)
+        } else if before.nodes.iter().any(|node| !group.nodes.contains(node)) {
+            // This one stays the master, so it must not forward more than another would.
+            staying.max_by_key(|(_, node)| (self.local_slots(**node, &group.slots), **node))
+        } else {
+            None
+        };
+        heir.map(|(at, _)| at)
     }
 
     /// Puts the best of a group's serving nodes first. Sentinel's clients draw the leaders to their master too.

@@ -291,3 +291,16 @@ fn a_master_returns_after_a_replacement_if_the_successor_would_forward_more() {
         assert_eq!((after.regroupings, cluster.forwarded_percent(&after)), (1, cluster.forwarded_percent(&before)));
     }
 }
+
+#[test]
+fn a_replacement_that_ends_before_any_master_is_chosen_still_redirects_the_clients() {
+    let mut cluster = PlacementTestCluster::new(3, 1);
+    let before = cluster.settle_and_regroup();
+    let mut client = MapReader::new(&cluster, &before);
+    let (node, addresses) = (before.groups[0].nodes[1], node_addresses(4));
+    cluster.plan_and_begin(MembershipRequest::Replace { node, addresses, zone: String::new() }).unwrap();
+    let successor = cluster.join_new_node();
+    let after = cluster.settle_and_regroup();
+    client.ask_masters(&cluster, &after);
+    assert_eq!(client.known[0][0], successor);
+}
