@@ -3,7 +3,7 @@
 # deploy/release makes the image from static programs instead, without compiling or running anything in it.
 ARG FILES=compiled
 
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /steadfast
 COPY . .
 RUN deploy/deb && dpkg-deb --extract target/debian/steadfast_*.deb /package

@@ -653,7 +653,7 @@ fn print_progress(quiet: bool, text: &str) {
 /// Prints how many operations have succeeded, failed or have an unknown outcome, until the future is dropped.
 async fn show_live_counts(quiet: bool, counts: &OkFailInfoCounters) -> std::convert::Infallible {
     if quiet {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     let terminal = std::io::stderr().is_terminal();
     let interval = if terminal { PROGRESS_INTERVAL } else { PROGRESS_INTERVAL_PIPED };

@@ -114,7 +114,7 @@ impl TestHttpClient {
         match (parse_response(&mut stream, head), written) {
             (Ok(response), written) => {
                 let closes = response.header("connection") == Some("close");
-                self.stream = Some(stream).filter(|_| written.is_ok() && !closes);
+                self.stream = (written.is_ok() && !closes).then_some(stream);
                 Ok(response)
             }
             (Err(_), Err(error)) | (Err(error), Ok(())) => Err(TestHttpError::Lost(error)),

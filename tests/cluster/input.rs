@@ -216,8 +216,8 @@ fn two_nodes_advertising_one_address_are_named_in_the_error() {
     cluster.nodes[1].stop();
     cluster.nodes[1].start_with_flags(&["--advertise-peer", &wrong]);
     let text = format!("n1 and n2 both advertise the address {wrong}");
-    for node in 0..2 {
-        eventually("the node says so", || cluster.nodes[node].log_output().contains(&text).then_some(()));
+    for node in &cluster.nodes[..2] {
+        eventually("the node says so", || node.log_output().contains(&text).then_some(()));
     }
     let endpoint = format!("http://{}", cluster.nodes[0].http);
     let status = || {

@@ -19,7 +19,6 @@
 //! The others are ignored, as slow or with what they need, and `.ci/run` or `.ci/all` runs them.
 
 #![expect(clippy::disallowed_methods, reason = "real processes live in real time")]
-#![expect(clippy::print_stdout, reason = "what was measured, and what a failed test needs")]
 
 use std::time::{Duration, Instant};
 

@@ -9,7 +9,7 @@
 //! cargo run -p steadfast-client --example compare_and_swap
 //! ```
 
-#![expect(clippy::print_stdout, reason = "an example shows what it did")]
+#![allow(clippy::print_stdout, reason = "an example shows what it did")]
 
 use steadfast_client::api::problem::{Outcome, code};
 use steadfast_client::kv::{Condition, Consistency};

@@ -8,7 +8,7 @@
 //! cargo run -p steadfast-client --example counter
 //! ```
 
-#![expect(clippy::print_stdout, reason = "an example shows what it did")]
+#![allow(clippy::print_stdout, reason = "an example shows what it did")]
 
 use steadfast_client::api::problem::Outcome;
 use steadfast_client::incr::Incr;

@@ -5,7 +5,7 @@
 //! cargo run -p steadfast-client --example every_call
 //! ```
 
-#![expect(clippy::print_stdout, reason = "an example shows what it did")]
+#![allow(clippy::print_stdout, reason = "an example shows what it did")]
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@
 //! cargo run -p steadfast-client --example read_your_writes
 //! ```
 
-#![expect(clippy::print_stdout, reason = "an example shows what it did")]
+#![allow(clippy::print_stdout, reason = "an example shows what it did")]
 
 use bytes::Bytes;
 use steadfast_client::api::slot;

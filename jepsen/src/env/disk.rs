@@ -348,7 +348,7 @@ fn find_wal_batches(log: &Path) -> io::Result<Vec<WalBatchLocation>> {
     for entry in fs::read_dir(log)? {
         let file = entry?.path();
         let bytes = fs::read(&file)?;
-        for (number, block) in bytes.chunks_exact(BLOCK_BYTES).enumerate() {
+        for (number, block) in bytes.as_chunks::<BLOCK_BYTES>().0.iter().enumerate() {
             if block.starts_with(BATCH_MAGIC) {
                 let sequence = block[SEQUENCE_FIELD].try_into().expect("it has eight bytes");
                 let length = block[LENGTH_FIELD].try_into().expect("it has four bytes");

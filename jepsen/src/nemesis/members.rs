@@ -81,7 +81,7 @@ impl NemesisTestbed {
         };
         let killed_machine = (change == ReplaceDead).then_some(hit);
         self.kill_at_once(killed_machine.as_slice());
-        let goes = Some(hit).filter(|_| change != Grow);
+        let goes = (change != Grow).then_some(hit);
         let comes = spare.filter(|_| !matches!(change, Shrink | Drain));
         let machines: Vec<_> = goes.into_iter().chain(comes).collect();
         let evidence = json!({ "nodes": machines, "did": change, "id": goes.and(Some(node)) });

@@ -167,7 +167,7 @@ impl From<ClientError> for WorkloadOpFailure {
         let current = error.current().filter(|_| kind == HistoryEventType::Fail);
         let current =
             current.map(|it| HistoryEventPayload { revision: it.revision, ..payload_from_metadata(&it.facts) });
-        Self { kind, why, leader, current }
+        Self { kind, why, leader, current: current.map(Box::new) }
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) async fn run_lock_client(mut client: WorkloadClient, workload: Worklo
         let Some(lock) = client.acquire(&name).await else { continue };
         let (fence, session) = (lock.fence().clone(), lock.session().id());
         // Dropping the lock stops its keep-alives, as a pause of the whole process would.
-        let lock = Some(lock).filter(|_| !client.random.random_ratio(1, PAUSE_ONE_IN));
+        let lock = (!client.random.random_ratio(1, PAUSE_ONE_IN)).then_some(lock);
         let pause = if lock.is_some() { Duration::ZERO } else { CLIENT_PAUSE };
         if workload == WorkloadKind::Election {
             sleep(pause).await;

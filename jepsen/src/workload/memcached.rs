@@ -8,8 +8,6 @@
 //! | any other error, no answer in time, a connection that broke | info | fail |
 //! | no connection, so nothing was sent | fail | fail |
 
-#![expect(clippy::result_large_err, reason = "there are few, and each ends an operation")]
-
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -11,8 +11,6 @@
 //!
 //! The errors are those of `docs/use/redis.md`.
 
-#![expect(clippy::result_large_err, reason = "there are few, and each ends an operation")]
-
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -48,7 +48,7 @@ pub(super) struct WorkloadOpFailure {
     pub(super) why: String,
     pub(super) leader: Option<LeaderHintFromReply>,
     /// The key's actual state, if a condition failed.
-    pub(super) current: Option<HistoryEventPayload>,
+    pub(super) current: Option<Box<HistoryEventPayload>>,
 }
 
 impl WorkloadOpFailure {

@@ -362,7 +362,7 @@ impl WorkloadClient {
         }
         // Reads have no effect, so an unanswered one is a `fail`.
         if let Some(current) = current {
-            self.record_failed_condition(begun, why, current);
+            self.record_failed_condition(begun, why, *current);
             return Err(HistoryEventType::Fail);
         }
         recorder.complete(begun, Completion::Fail(why));

@@ -130,7 +130,8 @@ fn timeout_error(limits: ScriptLimits) -> Failure {
 
 /// Returns the SHA-1 that identifies a script.
 pub fn sha1_hex(text: &[u8]) -> String {
-    format!("{:x}", Sha1::digest(text))
+    let [head @ .., a, b, c, d]: [u8; 20] = Sha1::digest(text).into();
+    format!("{:032x}{:08x}", u128::from_be_bytes(head), u32::from_be_bytes([a, b, c, d]))
 }
 
 pub fn check_syntax(text: &[u8]) -> Result<(), Failure> {

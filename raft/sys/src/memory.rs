@@ -41,7 +41,6 @@ impl SizeClass {
         let page_bytes = match block_bytes {
             1..=10_240 => Self::PAGE_BYTES_MIN,
             10_241..=81_920 => 512 << 10,
-            81_921..=524_288 => 4 << 20,
             _ => return None,
         };
         Some(Self { block_bytes, page_bytes })

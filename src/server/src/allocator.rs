@@ -13,16 +13,15 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_long;
 
 use libmimalloc_sys::{
-    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_get, mi_option_set, mi_option_t, mi_realloc,
-    mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_arena_purge_mult, mi_option_get,
+    mi_option_purge_delay, mi_option_set, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 use steadfast_sys::memory::SizeClass;
 
 /// The alignment that `mi_malloc` gives every block of at least this size.
 const NATURAL_ALIGN_BYTES: usize = 16;
 
-/// mimalloc's option for how many milliseconds it keeps freed pages. The crate has no name for it.
-const PURGE_DELAY_OPTION: mi_option_t = 15;
+/// How long mimalloc keeps freed pages, far from the memory limit.
 const PURGE_DELAY_DEFAULT_MS: c_long = 1_000;
 /// Long enough that the buffers of one log entry serve the next.
 const PURGE_DELAY_PROMPT_MS: c_long = 2;
@@ -55,7 +54,7 @@ fn count_allocation() {
     ALLOCATIONS.set(ALLOCATIONS.get() + 1);
 }
 
-/// Returns freed pages to the system now. Otherwise mimalloc keeps them for a second, to use them again.
+/// Returns freed pages to the system now. Otherwise mimalloc keeps them for a while, to use them again.
 pub(crate) fn release_freed_pages() {
     // SAFETY: it may be called at any time, from any thread.
     unsafe { mi_collect(true) }
@@ -63,13 +62,17 @@ pub(crate) fn release_freed_pages() {
 
 /// Chooses between returning freed pages to the system within milliseconds, and keeping them for a second.
 pub(crate) fn set_prompt_release(is_prompt: bool) {
-    // SAFETY: it stores one word, which other threads only read, and either value will do for them.
-    unsafe { mi_option_set(PURGE_DELAY_OPTION, if is_prompt { PURGE_DELAY_PROMPT_MS } else { PURGE_DELAY_DEFAULT_MS }) }
+    // SAFETY: each stores one word, which other threads only read, and either value will do for them.
+    unsafe {
+        // By default, mimalloc waits for a multiple of the delay.
+        mi_option_set(mi_option_arena_purge_mult, 1);
+        mi_option_set(mi_option_purge_delay, if is_prompt { PURGE_DELAY_PROMPT_MS } else { PURGE_DELAY_DEFAULT_MS });
+    }
 }
 
 fn is_release_prompt() -> bool {
     // SAFETY: it reads one word, and either value will do.
-    unsafe { mi_option_get(PURGE_DELAY_OPTION) == PURGE_DELAY_PROMPT_MS }
+    unsafe { mi_option_get(mi_option_purge_delay) == PURGE_DELAY_PROMPT_MS }
 }
 
 /// Allocates zeros without touching most of their pages. mimalloc writes to all of a block that was used before, which
@@ -178,17 +181,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn option_number_is_that_of_the_purge_delay() {
-        assert_eq!(unsafe { mi_option_get(PURGE_DELAY_OPTION) }, PURGE_DELAY_DEFAULT_MS);
-    }
-
-    #[test]
     fn size_classes_are_those_that_the_defragmenter_expects() {
-        for bytes in (1..3_000).chain((3_000..=512 << 10).step_by(499)) {
+        for bytes in (1..3_000).chain((3_000..=81_920).step_by(499)) {
             assert_eq!(SizeClass::of(bytes).unwrap().block_bytes, unsafe { libmimalloc_sys::mi_good_size(bytes) });
         }
-        // Larger pages are not aligned to their size.
-        // See exceptions.toml: large-pages-of-the-allocator.
+        // A larger block has a page of its own, so it is rounded up only to the system's pages.
+        assert!(SizeClass::of(81_921).is_none() && unsafe { libmimalloc_sys::mi_good_size(270_000) } < 320 << 10);
         for bytes in [96, 10_240, 10_241, 81_920] {
             let SizeClass { block_bytes, page_bytes } = SizeClass::of(bytes).unwrap();
             let blocks: Vec<_> = (0..8 * page_bytes / bytes).map(|_| Vec::<u8>::with_capacity(bytes)).collect();

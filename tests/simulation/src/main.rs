@@ -11,7 +11,6 @@
 //! Time is tokio's, paused, and one thread runs a script. So a script has the same trace in any process.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other form is compared as it is, and differs")]
-#![expect(clippy::print_stderr, reason = "the runs are reported to whoever has started them")]
 
 mod audit;
 mod changes;

@@ -22,8 +22,6 @@ use super::clock::Moment;
 
 /// What an entry takes besides its key and value: its slot, its place in the index, and two allocations.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
-/// A guess at the size of a cached entry, which only sizes the eviction policy's memory of evicted keys.
-const ENTRY_BYTES_TYPICAL: u64 = 1 << 10;
 /// A shard's clock, by which keys expire, runs up to 1/N (5%) fast, and a failover may advance it by
 /// `LOG_TIME_JUMP_MAX` (decision 5).
 const LOG_TIME_DRIFT_DIVISOR: u32 = 20;
@@ -131,9 +129,8 @@ impl Weighter<Box<[u8]>, NearEntry> for EntryWeighter {
 
 impl NearStore {
     pub(super) fn new(bytes_max: u64, staleness_max: Duration) -> Self {
-        let entries = usize::try_from((bytes_max / ENTRY_BYTES_TYPICAL).clamp(1, 1 << 24)).expect("it is clamped");
         let state = NearState {
-            entries: Cache::with_weighter(entries, bytes_max, EntryWeighter),
+            entries: Cache::with_weighter(bytes_max, EntryWeighter),
             fetches: HashMap::new(),
             confirmed: None,
             opaque_writes: 0,

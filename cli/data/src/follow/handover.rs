@@ -98,7 +98,7 @@ impl Handover {
                 let (held, marker) = self.close_source(earlier).await.map_err(|error| interrupted(&error))?;
                 self.open_standby(&held, marker).await?;
                 let paused = closed_at.elapsed();
-                self.finish(&held).await.map(|()| Some(paused).filter(|_| !is_closed))
+                self.finish(&held).await.map(|()| (!is_closed).then_some(paused))
             }
             (Some(held), Some(seen)) if has_begun && held.is_ending && seen.is_standby_of(source_id) => {
                 self.source.ask(&FollowRequest::HandOver(marker.clone())).await.map_err(|error| interrupted(&error))?;

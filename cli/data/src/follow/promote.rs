@@ -97,7 +97,7 @@ async fn wait_for_source(
     let Some(seen) = seen.filter(|it| it.as_of_ms.is_some()) else { return Ok(None) };
     if seen.is_ending {
         // An earlier promotion has passed its checks.
-        return Ok(Some(seen.position).filter(|_| !marker.is_empty()));
+        return Ok((!marker.is_empty()).then_some(seen.position));
     }
     if !cluster.has_live_replicator(&seen).await? {
         return Ok(None);

@@ -172,8 +172,7 @@ impl<'a> KeysHandle<'a> {
             Some(joined) => joined,
             None => {
                 let round = self.open_round(kind, time.end)?;
-                *round.state.lock() =
-                    RoundState { calls: client.calls.drain(..).collect(), bytes, ..RoundState::default() };
+                *round.state.lock() = RoundState { calls: client.calls.split_off(0), bytes, ..RoundState::default() };
                 open.push(Arc::clone(&round));
                 let (open_in, outcome) = (Some(thread), RoundOutcome::NotRun);
                 let runner = RoundRunner { round: Arc::clone(&round), open_in, request: None, outcome };

@@ -41,7 +41,7 @@
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use steadfast_codec::layout;
 use steadfast_codec::types::{NodeId, ReplicaId, Vote};
 use steadfast_sys::mutant::Mutant;
@@ -55,7 +55,7 @@ pub struct QuorumCheck {
     /// The vote that the leader leads with.
     pub vote: Vote,
     /// Who must confirm the vote: a majority of each set.
-    voters: SmallVec<[ReplicaIds; 2]>,
+    voters: SmallVec<ReplicaIds, 2>,
     /// The voters that have confirmed.
     confirmed_by: ReplicaIds,
 }
@@ -70,7 +70,7 @@ pub struct StoredVote {
 layout!(struct StoredVote { replica, vote });
 
 /// A short list of replicas, kept inline because every quorum check for reads makes several.
-type ReplicaIds = SmallVec<[ReplicaId; 3]>;
+type ReplicaIds = SmallVec<ReplicaId, 3>;
 
 impl Shard {
     /// Returns the quorum check to send to the peers. `None`: no such check can confirm this replica as leader now.
@@ -88,7 +88,7 @@ impl Shard {
         }
         let sets = metrics.membership_config.membership().get_joint_config();
         let voters = sets.iter().map(|set| set.iter().copied().map(ReplicaId).collect()).collect();
-        Some(QuorumCheck { vote: stored, voters, confirmed_by: smallvec![self.replica_id()] })
+        Some(QuorumCheck { vote: stored, voters, confirmed_by: SmallVec::from([self.replica_id()]) })
     }
 
     /// Returns whether this replica is its own majority, and so needs no quorum check for reads.

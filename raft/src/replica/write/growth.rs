@@ -42,7 +42,7 @@ impl GrowthInFlight {
     /// Reserves `bytes` if `fits` agrees, which is told how much is reserved already.
     pub fn try_reserve(&self, bytes: u64, fits: impl Fn(u64) -> bool) -> Option<GrowthReservation> {
         let add = |reserved: u64| reserved.checked_add(bytes).filter(|_| fits(reserved));
-        self.0.bytes.fetch_update(Relaxed, Relaxed, add).ok()?;
+        self.0.bytes.try_update(Relaxed, Relaxed, add).ok()?;
         Some(GrowthReservation { total: self.clone(), bytes, passing: None })
     }
 

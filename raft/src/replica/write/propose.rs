@@ -407,7 +407,7 @@ impl ProposeLoop {
         }
         if content.state.has_locks() {
             // An earlier leader has prepared it.
-            self.next_hold = Some(hold).filter(|_| self.is_locked());
+            self.next_hold = self.is_locked().then_some(hold);
             return;
         }
         let mut held = std::pin::pin!(hold.grant(content, leader, stamp));

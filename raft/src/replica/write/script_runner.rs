@@ -223,7 +223,8 @@ impl TrialControl {
             () = sleep(self.short_time.unwrap_or_default()), if self.short_time.is_some() => {}
         }
         self.interrupt.expire();
-        Some(trial.await).filter(|_| is_leader || self.interrupt.is_killed())
+        let outcome = trial.await;
+        (is_leader || self.interrupt.is_killed()).then_some(outcome)
     }
 }
 

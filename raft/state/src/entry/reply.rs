@@ -65,7 +65,7 @@ pub enum WriteResult {
         /// Whether the request is a transaction that changed a key, and so has a revision.
         changed: bool,
         /// One result for each command.
-        results: SmallVec<[KeyCommandResult; 1]>,
+        results: SmallVec<KeyCommandResult, 1>,
     },
     /// A condition did not hold, so nothing ran.
     ConditionFailed {

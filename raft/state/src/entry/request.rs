@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use steadfast_codec::SlotSet;
 use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot, TtlMs, Value};
 
@@ -29,7 +29,7 @@ pub struct WriteRequest {
     /// Evaluated in apply, before any command.
     pub conditions: Vec<Condition>,
     /// Each command sees what those before it did. Most requests have one command, which needs no allocation.
-    pub commands: SmallVec<[KeyCommand; 1]>,
+    pub commands: SmallVec<KeyCommand, 1>,
     /// What a failed condition or command means for the others.
     pub mode: Atomicity,
     /// Set if the request is a step of the upload of a larger request. It then has no conditions or commands.
@@ -290,7 +290,7 @@ impl From<KeyCommand> for WriteRequest {
     fn from(command: KeyCommand) -> Self {
         Self {
             conditions: Vec::new(),
-            commands: smallvec![command],
+            commands: SmallVec::from([command]),
             mode: Atomicity::Single,
             upload: None,
             modifiers: None,

@@ -37,7 +37,7 @@ pub struct KeyLookup {
 
 /// Lookups in their order. Reads note theirs through a shared reference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyLookups(RefCell<SmallVec<[KeyLookup; 4]>>);
+pub struct KeyLookups(RefCell<SmallVec<KeyLookup, 4>>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HitCounts {
@@ -79,7 +79,7 @@ impl KeyLookups {
 
 impl IntoIterator for KeyLookups {
     type Item = KeyLookup;
-    type IntoIter = <SmallVec<[KeyLookup; 4]> as IntoIterator>::IntoIter;
+    type IntoIter = <SmallVec<KeyLookup, 4> as IntoIterator>::IntoIter;
 
     fn into_iter(self) -> Self::IntoIter {
         self.0.into_inner().into_iter()

@@ -171,7 +171,7 @@ impl<O: TreeOrder> KeyTree<O> {
     ) {
         let mut lookups = places.map(|place| (place, &*self.root));
         loop {
-            let mut lookups: SmallVec<[_; PREFETCH_WIDTH]> = lookups.by_ref().take(PREFETCH_WIDTH).collect();
+            let mut lookups: SmallVec<_, PREFETCH_WIDTH> = lookups.by_ref().take(PREFETCH_WIDTH).collect();
             if lookups.len() < 2 {
                 return;
             }
@@ -181,7 +181,7 @@ impl<O: TreeOrder> KeyTree<O> {
                     prefetch_searches(searches());
                 }
                 let chosen = searches().map(|(children, place)| &children[child_index(children, place)]);
-                let chosen: SmallVec<[_; PREFETCH_WIDTH]> = chosen.collect();
+                let chosen: SmallVec<_, PREFETCH_WIDTH> = chosen.collect();
                 // A write also changes the child's totals, and checks that nobody shares its node.
                 let touch = |it: &&KeyTreeChild| black_box(it.usage).keys + Arc::strong_count(&it.node) + it.node.len();
                 black_box(chosen.iter().map(touch).sum::<usize>());
@@ -191,7 +191,7 @@ impl<O: TreeOrder> KeyTree<O> {
                 let KeyTreeNode::Leaf(leaf) = node else { unreachable!("all leaves are equally deep") };
                 leaf.items.get(leaf.first_with_hash(short_hash(place)))
             });
-            let items: SmallVec<[_; PREFETCH_WIDTH]> = items.collect();
+            let items: SmallVec<_, PREFETCH_WIDTH> = items.collect();
             black_box(items.iter().flatten().map(|item| item.revision()).max());
             items.iter().flatten().for_each(|item| item.prefetch());
             items.into_iter().for_each(&mut found);
@@ -618,7 +618,7 @@ pub(super) fn short_hash(place: &[u8]) -> u16 {
 /// Loads what [`child_index`] will read for each branch and sort key. Each step of a binary search waits for the one
 /// before, so the searches take turns, and their cache misses overlap.
 fn prefetch_searches<'t, 'a>(searches: impl Iterator<Item = (&'t [KeyTreeChild], &'a [u8])>) {
-    let searches: SmallVec<[_; PREFETCH_WIDTH]> =
+    let searches: SmallVec<_, PREFETCH_WIDTH> =
         searches.filter_map(|(all, place)| Some((all.get(1..)?, place))).collect();
     black_box(searches.iter().filter_map(|(rest, _)| rest.first()).map(|it| it.skip).sum::<usize>());
     let begin = |(rest, place): (&'t [KeyTreeChild], &[u8])| {
@@ -626,7 +626,7 @@ fn prefetch_searches<'t, 'a>(searches: impl Iterator<Item = (&'t [KeyTreeChild],
         let head = prefix_number(sort_key_prefix(place.get(second.skip..)?));
         Some((rest, head, 0, rest.len(), second.from.first().filter(|_| 0 < second.skip).copied()))
     };
-    let mut searches: SmallVec<[_; PREFETCH_WIDTH]> = searches.into_iter().filter_map(begin).collect();
+    let mut searches: SmallVec<_, PREFETCH_WIDTH> = searches.into_iter().filter_map(begin).collect();
     for _ in 0..=FANOUT.ilog2() {
         for (rest, head, low, len, _) in &mut searches {
             let middle = *low + *len / 2;

@@ -21,7 +21,7 @@ pub(crate) fn with_shifted_time(
     metadata: ValueMetadata,
     shift: impl Fn(LogTime) -> LogTime,
 ) -> Option<Value> {
-    let text = Some(bytes).filter(|_| metadata.flags == BUCKET_FLAGS)?;
+    let text = (metadata.flags == BUCKET_FLAGS).then_some(bytes)?;
     let full_at_ns: u64 = str::from_utf8(text).ok()?.parse().ok()?;
     let whole_ns = shift(LogTime(full_at_ns / NS_PER_MS)).0.saturating_mul(NS_PER_MS);
     let full_at_ns = whole_ns.saturating_add(full_at_ns % NS_PER_MS).min(i64::MAX.cast_unsigned());

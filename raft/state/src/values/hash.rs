@@ -16,7 +16,7 @@ use crate::values::zset::SortedSet;
 pub(crate) const FIELD_DEADLINE_MAX: LogTime = LogTime((1 << 46) - 1);
 
 /// The indexes of a hash's stored fields, in the order in which they were added.
-pub(super) type FieldOrder = SmallVec<[u16; 16]>;
+pub(super) type FieldOrder = SmallVec<u16, 16>;
 
 /// Redis's default for `hash-max-listpack-entries`.
 const ORDERED_FIELDS_MAX: usize = 512;

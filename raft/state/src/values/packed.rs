@@ -24,7 +24,7 @@ const ITEMS_MAX: usize = 16;
 const BYTES_MAX: usize = 512;
 const HEADER_BYTES: usize = 3;
 
-pub(crate) type PackedBytes = SmallVec<[u8; BYTES_MAX]>;
+pub(crate) type PackedBytes = SmallVec<u8, BYTES_MAX>;
 
 /// What [`pack`] has returned.
 #[derive(Clone, Copy, Debug)]
@@ -44,10 +44,10 @@ pub(crate) fn pack(collection: &Collection) -> Option<PackedBytes> {
         return None;
     }
     let [low, high] = u16::try_from(collection.accounted_bytes()).ok()?.to_le_bytes();
-    let mut packed = PackedBytes::from_slice(&[collection.encoding().tag(), low, high]);
+    let mut packed = PackedBytes::from([collection.encoding().tag(), low, high]);
     for entry in collection.items_from(0).map(|entry| &entry.bytes()[skipped..]) {
         packed.push(entry.len().try_into().ok()?);
-        packed.extend_from_slice(entry);
+        packed.extend_from_slice_copy(entry);
     }
     Some(packed)
 }
@@ -67,7 +67,7 @@ impl<'a> PackedCollection<'a> {
     }
 
     pub(crate) fn unpack(self) -> Collection {
-        let entries = || ItemSequence::of_few(&self.entries().collect::<SmallVec<[_; ITEMS_MAX]>>());
+        let entries = || ItemSequence::of_few(&self.entries().collect::<SmallVec<_, ITEMS_MAX>>());
         let with_hash = |entry: &[u8], out: &mut Vec<u8>| {
             out.extend_from_slice(&xxh3_64(&entry[length_prefixed_range(entry, 0)]).to_be_bytes());
             out.extend_from_slice(entry);
@@ -93,13 +93,13 @@ impl<'a> PackedCollection<'a> {
 
     /// Returns the map whose entries `write` makes of the packed ones. `order` gets the index of each in the map.
     fn to_map(self, write: impl Fn(&[u8], &mut Vec<u8>), order: Option<&mut FieldOrder>) -> FieldMap {
-        let (mut bytes, mut ranges) = (Vec::with_capacity(2 * BYTES_MAX), SmallVec::<[_; ITEMS_MAX]>::new());
+        let (mut bytes, mut ranges) = (Vec::with_capacity(2 * BYTES_MAX), SmallVec::<_, ITEMS_MAX>::new());
         for entry in self.entries() {
             let start = bytes.len();
             write(entry, &mut bytes);
             ranges.push(start..bytes.len());
         }
-        let mut entries: SmallVec<[_; ITEMS_MAX]> = ranges.iter().map(|range| &bytes[range.clone()]).collect();
+        let mut entries: SmallVec<_, ITEMS_MAX> = ranges.iter().map(|range| &bytes[range.clone()]).collect();
         entries.sort_unstable();
         if let Some(order) = order {
             let index_of = |packed: &[u8]| (0..).zip(&entries).find(|(_, entry)| std::ptr::eq(**entry, packed));

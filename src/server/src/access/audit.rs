@@ -230,7 +230,7 @@ fn append_line(path: &Path, line: &str) -> io::Result<()> {
 }
 
 fn ends_within_line(path: &Path) -> io::Result<bool> {
-    let (file, mut last) = (File::open(path)?, [b'\n']);
+    let (file, mut last) = (File::open(path)?, *b"\n");
     file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
     Ok(last[0] != b'\n')
 }

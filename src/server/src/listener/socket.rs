@@ -201,7 +201,7 @@ mod tests {
                     }
                     sleep(Duration::from_millis(pause_ms)).await;
                 }
-                Some(far).filter(|_| !closes)
+                (!closes).then_some(far)
             };
             let started = Instant::now();
             let heard = async move { drain_before_close(&mut near, 61).await };

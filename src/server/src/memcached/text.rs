@@ -48,7 +48,7 @@ pub(super) fn parse(name: &[u8], rest: Bytes) -> RequestHead {
         }
     };
     let mut request = MemcachedRequest::new(command, Format::Text);
-    let mut args: SmallVec<[&[u8]; ARGS_MAX]> = words(&rest).take(ARGS_MAX).collect();
+    let mut args: SmallVec<&[u8], ARGS_MAX> = words(&rest).take(ARGS_MAX).collect();
     // A key may be named so.
     let first_option = match command {
         MemcachedCommand::Flush | MemcachedCommand::Tune => 0,

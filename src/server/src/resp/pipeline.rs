@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use futures_util::future::join_all;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_config::PipelineOrder;
@@ -86,7 +86,7 @@ pub(crate) struct CommandPipeline {
     is_in_doubt: bool,
 }
 
-type ExecutedBatches = SmallVec<[(ShardBatch, ShardBatchOutcome); 1]>;
+type ExecutedBatches = SmallVec<(ShardBatch, ShardBatchOutcome), 1>;
 
 /// A read that must be streamed.
 #[derive(Debug)]
@@ -184,7 +184,7 @@ impl CommandPipeline {
         let mut batch = ShardBatch::with_commands(placement, std::mem::take(&mut self.waiting));
         batch.lend_calls(&mut self.lent_calls);
         let outcome = batch.conclude(port, sender, &mut self.lent_calls, run);
-        self.settle(smallvec![(batch, outcome)], port, held).await
+        self.settle(SmallVec::from([(batch, outcome)]), port, held).await
     }
 
     pub(super) fn push_reply(&mut self, output: RedisReply) {
@@ -296,7 +296,7 @@ impl CommandPipeline {
         let executed = match self.take_lone_command(port) {
             Some(mut batch) => {
                 let outcome = batch.execute(port, sender, &mut self.lent_calls, splits_for_quota).await;
-                smallvec![(batch, outcome)]
+                SmallVec::from([(batch, outcome)])
             }
             None => {
                 let batches = self.next_batches(port);
@@ -398,7 +398,7 @@ impl CommandPipeline {
         failed: &mut Vec<(ShardBatch, RequestError)>,
         held: &mut ConnectionMemory,
     ) -> Result<(), ReplyBudgetExhausted> {
-        let mut found = SmallVec::<[_; 1]>::new();
+        let mut found = SmallVec::<_, 1>::new();
         for (batch, outcome) in executed {
             match outcome {
                 ShardBatchOutcome::Replies(outputs) if batch.has_writes() => {

@@ -104,7 +104,7 @@ impl Observer {
 
     /// Follows the changes for ever, at one node after the other.
     pub(crate) async fn run(self: Arc<Self>) {
-        for node in self.client.options.number("node", 1) - 1.. {
+        for node in self.client.options.number("node", 1) - 1..usize::MAX {
             if let Ok(Some(mut connection)) = timeout(PATIENCE, self.clients.connect(&self.client, node)).await {
                 if self.client.options.has("watch") {
                     self.watch(&mut connection).await;

@@ -39,7 +39,7 @@ impl SlotMapReader {
 
     /// Asks one node after another, also those that are cut off or have just started.
     pub(crate) async fn run(self: Arc<Self>) {
-        for node in 0.. {
+        for node in 0..usize::MAX {
             drop(timeout(READ_INTERVAL, self.read_map(node)).await);
             sleep(READ_INTERVAL).await;
         }

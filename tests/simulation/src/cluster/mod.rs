@@ -236,7 +236,7 @@ impl SimCluster {
     }
 
     pub(crate) async fn poll_forever(self: Arc<Self>) {
-        for round in 1_u64.. {
+        for round in 1..u64::MAX {
             // Log time is only guaranteed to be continuous while the members stay.
             if self.founders == self.machines.len() {
                 self.track_log_time();

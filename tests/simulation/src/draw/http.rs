@@ -23,7 +23,7 @@ pub(super) static ROUTES: LazyLock<Vec<DeclaredRoute>> = LazyLock::new(|| {
     let document: Json = serde_json::from_str(include_str!("../../../../docs/openapi.json")).expect("it is JSON");
     let parameter = |it: &Json| {
         let it = it["$ref"].as_str().and_then(|path| document.pointer(&path[1..])).unwrap_or(it);
-        Some((it["name"].as_str()?.to_owned(), it["in"] == "header")).filter(|_| it["in"] != "path")
+        (it["in"] != "path").then_some((it["name"].as_str()?.to_owned(), it["in"] == "header"))
     };
     let route = |path: &String, (method, it): (&String, &Json)| {
         let parameters = it["parameters"].as_array().into_iter().flatten().filter_map(parameter).collect();

@@ -223,7 +223,7 @@ impl ClusterReport {
             _ => ClusterHealthVerdict::Mixed,
         };
         let notices = collect_notices(&nodes, paused, &[]);
-        let newest = Some(newest).filter(|_| !clusters.is_empty());
+        let newest = (!clusters.is_empty()).then_some(newest);
         let cluster = clusters.first().cloned();
         let warnings = [dedupe_warnings_by_code(&views), waits].concat();
         Self { verdict, cluster, can_lose, warnings, notices, nodes, shards, silent, paused, auto_shards, newest }

@@ -263,7 +263,7 @@ fn cluster_masters(asked: &RedisUrl, reply: &SourceReply) -> Option<Vec<Master>>
     for (first, (last, url)) in ranges {
         next = last.checked_add(1).filter(|_| first == next && first <= last)?;
         let Some(master) = masters.iter_mut().find(|it| it.url == url) else {
-            masters.push(Master { url, slots: vec![first..=last] });
+            masters.push(Master { url, slots: std::iter::once(first..=last).collect() });
             continue;
         };
         let joined = master.slots.pop_if(|before| before.end() + 1 == first);
@@ -290,7 +290,10 @@ mod tests {
         let masters =
             cluster_masters(&asked, &slots_reply(&[(100, 199, 2), (0, 49, 1), (50, 99, 1), (200, 16_383, 1)])).unwrap();
         let found: Vec<_> = masters.iter().map(|it| (&it.url.name[..], &it.slots[..])).collect();
-        assert_eq!(found, [("redis://[::1]:1", &[0..=99, 200..=16_383][..]), ("redis://[::1]:2", &[100..=199])]);
+        assert_eq!(
+            found,
+            [("redis://[::1]:1", &[0..=99, 200..=16_383][..]), ("redis://[::1]:2", std::slice::from_ref(&(100..=199)))]
+        );
         for ranges in [&[(0, 16_382, 1)][..], &[(0, 9, 1), (11, 16_383, 2)], &[(0, 65_535, 1)], &[(0, -1, 1)], &[]] {
             assert_eq!(cluster_masters(&asked, &slots_reply(ranges)), None);
         }

@@ -208,7 +208,7 @@ impl MemcachedServerReader {
 /// Returns a key as a request has it, with the flag for base64 if it needs that.
 fn encode_key(name: &[u8], has_base64: bool) -> Option<Vec<u8>> {
     if !name.iter().any(|byte| b" \r\n\0".contains(byte)) {
-        return Some(name.to_vec()).filter(|_| (1..=KEY_BYTES_MAX).contains(&name.len()));
+        return (1..=KEY_BYTES_MAX).contains(&name.len()).then(|| name.to_vec());
     }
     let encoded = STANDARD.encode(name);
     (has_base64 && encoded.len() <= KEY_BYTES_MAX).then(|| (encoded + " b").into_bytes())

@@ -393,7 +393,7 @@ fn child_process_main(root: &Path) {
     let snapshots = SledSnapshotStore::open(root).unwrap();
     snapshots.remove_unpublished().unwrap();
     let listed = snapshots.list(GROUP).unwrap();
-    for index in listed.first().map_or(1, |newest| newest.index + 1).. {
+    for index in listed.first().map_or(1, |newest| newest.index + 1)..u64::MAX {
         let mut writer = snapshots.create_writer(GROUP, position_at(index)).unwrap();
         println!("begun");
         let mut tally = SnapshotChunkHasher::default();

@@ -605,7 +605,7 @@ impl CrossShardKeyspace {
         if let Some(mirrors) = &mut self.mirrors {
             mirrors.forget_if_outdated_by(shard, request);
         }
-        let open: SmallVec<[u32; 8]> = self.open_savepoints.iter().filter_map(|open| Some(*open.upgrade()?)).collect();
+        let open: SmallVec<u32, 8> = self.open_savepoints.iter().filter_map(|open| Some(*open.upgrade()?)).collect();
         let mut room_bytes = self.room_bytes;
         if let Some(workspace) = &mut self.participant(shard)?.workspace.local {
             workspace.keep_savepoints(&open);

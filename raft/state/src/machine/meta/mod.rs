@@ -258,7 +258,7 @@ impl ClusterMap {
             changes: BTreeMap::new(),
             paused: false,
             node_groups: None,
-            recovered_from: Some(self.cluster).filter(|_| ReleaseVersion::V0_6 <= self.release),
+            recovered_from: (ReleaseVersion::V0_6 <= self.release).then_some(self.cluster),
             operations: BTreeMap::new(),
             replica_count: u16::try_from(self.replica_count()).ok(),
             reshards: self.finished_reshards().into(),
@@ -417,7 +417,7 @@ impl ClusterMap {
             MetaCommand::BackupStored(taken_at) => self.last_backup_at = Some(*taken_at),
             MetaCommand::JobReported(report) => {
                 Arc::make_mut(&mut self.jobs).record(report, self.version.0);
-                let stored_at = Some(report.protects_until).filter(|_| report.job.kind != JobKind::Standby);
+                let stored_at = (report.job.kind != JobKind::Standby).then_some(report.protects_until);
                 self.last_backup_at = self.last_backup_at.max(stored_at);
             }
             MetaCommand::RetireJob(id) => Arc::make_mut(&mut self.jobs).retire(*id),

@@ -102,7 +102,7 @@ pub struct SequenceItemRef<'a> {
 impl ItemSequence {
     /// Returns a sequence of entries that fit into one leaf.
     pub(super) fn of_few(entries: &[&[u8]]) -> Self {
-        let pieces: SmallVec<[_; 16]> = entries.iter().map(|entry| SequenceLeafPackInput::One(entry)).collect();
+        let pieces: SmallVec<_, 16> = entries.iter().map(|entry| SequenceLeafPackInput::One(entry)).collect();
         let root = SequenceNode::Leaf(SequenceLeaf::pack(&pieces));
         let (len, bytes) = root.totals();
         Self { root, len, bytes, changed: false }

@@ -84,7 +84,7 @@ pub(crate) fn any_slots() -> impl Strategy<Value = Vec<RangeInclusive<Slot>>> {
     // Ascending numbers, taken in pairs; a gap of two between ranges.
     btree_set(0..Slot::COUNT / 2, 0..12).prop_map(|numbers| {
         let numbers: Vec<u16> = numbers.into_iter().map(|number| 2 * number).collect();
-        slot_ranges(&numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect::<Vec<_>>())
+        slot_ranges(&numbers.as_chunks().0.iter().map(|&[first, last]| (first, last)).collect::<Vec<_>>())
     })
 }
 

@@ -234,7 +234,7 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
             | RequestRefusal::Restore(_)
             | RequestRefusal::Stopping { .. } => None,
         },
-        RequestError::Redirect(redirect) => Some(redirect.node).filter(|_| redirect.is_leader),
+        RequestError::Redirect(redirect) => redirect.is_leader.then_some(redirect.node),
         RequestError::Unknown(unknown) => match unknown {
             UnknownOutcomeCause::Deadline { shard, .. }
             | UnknownOutcomeCause::LeaderChanged { shard }

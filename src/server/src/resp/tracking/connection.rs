@@ -219,7 +219,7 @@ async fn push_invalidations(
         while !replies.is_empty() {
             if replies.write_some(stream).await.is_err() {
                 // Sending the reply meets the error again.
-                return pending().await;
+                pending::<()>().await;
             }
         }
     }
