@@ -127,7 +127,9 @@ impl MemcachedRequest {
 
     /// Refuses the request for the size of its value.
     pub(super) fn refuse_value(&mut self) {
-        if self.command == MemcachedCommand::Store(StoreMode::Set) {
+        // As in memcached, `cas` keeps the old value, although a meta or binary set with a CAS value does not.
+        let is_cas = self.format == Format::Text && self.cas.is_some();
+        if self.command == MemcachedCommand::Store(StoreMode::Set) && !is_cas {
             (self.command, self.marks_stale) = (MemcachedCommand::StoreTooLarge, false);
         } else {
             self.error = Some(MemcachedError::TooLarge);

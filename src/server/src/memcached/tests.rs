@@ -271,6 +271,8 @@ fn value_over_the_limit_deletes_the_old_one_and_is_not_taken_for_commands() {
         let error = "SERVER_ERROR object too large for cache|";
         client.check("set a 0 0 1|v|set b 0 0 1|v|", "STORED|STORED|").await;
         client.check(&(store("set a") + &store("append b")), &error.repeat(2)).await;
+        let revision = client.run("mg b c|").await.replace("HD c", "").replace("MN|", "");
+        client.check(&store("cas b").replacen('|', &format!(" {revision}"), 1), error).await;
         let long_key = format!("set {} 0 0 9|flush_all|", "k".repeat(251));
         client.check(&long_key, "CLIENT_ERROR bad command line format|").await;
         client.check("get a b|", "VALUE b 0 1|v|END|").await;
