@@ -49,7 +49,10 @@ groups:
           summary: "{{ $labels.instance }} saw a stale read or a lost write. Save the logs of all nodes before any restart."
           runbook: docs/operate/runbooks.md#probeviolation
       - alert: ProbeFailing
-        expr: rate(steadfast_probe_failures_total[5m]) / rate(steadfast_probe_operations_total[5m]) > 0.05
+        # Without the second line, a brief outage would stay in the window long enough to fire after its end.
+        expr: >-
+          rate(steadfast_probe_failures_total[5m]) / rate(steadfast_probe_operations_total[5m]) > 0.05
+            and increase(steadfast_probe_failures_total[3m]) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -63,7 +66,9 @@ groups:
           summary: "{{ $labels.instance }} has a nearly full disk or a full write-ahead log. Delete nothing in its data directory."
           runbook: docs/operate/runbooks.md#writesrefused
       - alert: SnapshotsFail
-        expr: increase(steadfast_shard_snapshots_failed_total[15m]) > 0
+        expr: >-
+          increase(steadfast_shard_snapshots_failed_total[15m]) > 0
+            unless increase(steadfast_shard_snapshots_taken_total[5m]) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
