@@ -365,7 +365,7 @@ fn empty_plot_with_fault_bands(span_ns: Range<u64>, faults: &[FaultInterval], y:
     plot
 }
 
-/// Returns a plot of the whole run, with the names of the faults at the top.
+/// Returns a plot of the whole run, with the names of the faults above it.
 fn empty_plot_with_fault_labels(history: &OperationHistory, faults: &[FaultInterval], y: PlotAxis) -> Plot {
     let mut plot = empty_plot_with_fault_bands(0..history.last_ns, faults, y, 150.0);
     plot.draw_names("name", faults.iter().map(|fault| (ns_to_seconds(fault.from_ns), fault.name.as_str())));

@@ -83,12 +83,14 @@ pub struct Plot {
     y: PlotAxis,
     /// The plot's height in pixels, without the margins.
     height: f64,
+    /// How far the names reach above the top margin.
+    names_height_px: f64,
     shapes: String,
 }
 
 impl Plot {
     pub fn new(x: PlotAxis, y: PlotAxis, height: f64) -> Self {
-        Self { x, y, height, shapes: String::new() }
+        Self { x, y, height, names_height_px: 0.0, shapes: String::new() }
     }
 
     /// Returns how many pixels wide a span is.
@@ -122,7 +124,7 @@ impl Plot {
         self.shapes += &render_svg_label(class, self.x_to_px(x) + 3.0, self.y_to_px(y) + 12.0, text);
     }
 
-    /// Writes names along the top, each to the right of its x, which must ascend. A name takes the first row that has
+    /// Writes names above the plot, each to the right of its x, which must ascend. A name takes the lowest row that has
     /// room for it, and is left out if none has.
     pub fn draw_names<'a>(&mut self, class: &str, names: impl IntoIterator<Item = (f64, &'a str)>) {
         let mut row_ends_px = [0.0; NAME_ROWS];
@@ -131,7 +133,9 @@ impl Plot {
             let left = (self.x_to_px(x) + 3.0).min(WIDTH - width_px);
             if let Some((row, end_px)) = (1..).zip(&mut row_ends_px).find(|(_, end_px)| **end_px <= left) {
                 *end_px = left + width_px;
-                self.shapes += &render_svg_label(class, left, MARGIN_TOP + f64::from(row) * NAME_HEIGHT_PX, name);
+                let rise_px = f64::from(row) * NAME_HEIGHT_PX;
+                self.names_height_px = self.names_height_px.max(rise_px);
+                self.shapes += &render_svg_label(class, left, NAME_HEIGHT_PX - rise_px, name);
             }
         }
     }
@@ -149,8 +153,9 @@ impl Plot {
             grid += &format!("<path class=\"rule\" d=\"M{left:.1} {MARGIN_TOP}V{bottom}\"/>");
             grid += &render_svg_label("tick", left, bottom + 16.0, text);
         }
-        let height = bottom + MARGIN_BOTTOM;
-        format!("<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\">{grid}{}</svg>", self.shapes)
+        let top = 0.0 - self.names_height_px;
+        let height = bottom + MARGIN_BOTTOM - top;
+        format!("<svg viewBox=\"0 {top} {WIDTH} {height}\" role=\"img\">{grid}{}</svg>", self.shapes)
     }
 
     fn x_to_px(&self, x: f64) -> f64 {
@@ -187,11 +192,12 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_would_cover_another_moves_down() {
+    fn names_cover_neither_the_plot_nor_each_other() {
         let mut plot = Plot::new(PlotAxis::seconds(0.0..896.0), PlotAxis::linear(1.0, |_| String::new()), 150.0);
         plot.draw_names("name", [(0.0, "new-certificates"), (40.0, "storm"), (100.0, "lost-zone")]);
-        let expected = [(75.0, 20.0, "new-certificates"), (115.0, 32.0, "storm"), (175.0, 20.0, "lost-zone")];
+        let expected = [(75.0, 0.0, "new-certificates"), (115.0, -12.0, "storm"), (175.0, 0.0, "lost-zone")];
         assert_eq!(plot.shapes, expected.map(|(left, top, name)| render_svg_label("name", left, top, name)).concat());
+        assert!(plot.to_svg().starts_with("<svg viewBox=\"0 -24 1000 204\""));
     }
 
     #[test]
