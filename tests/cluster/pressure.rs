@@ -1,4 +1,4 @@
-//! Much data and a follower that is down: memory and log stay within their bounds.
+//! Much data, and a follower that is down: memory and log stay within their bounds, and freed memory is returned.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -165,4 +165,19 @@ fn concurrent_writes_share_fsyncs() {
     load.finish(&cluster);
     println!("{syncs} syncs for {writes} acknowledged writes of 64 clients");
     assert!(5 * syncs < writes as u64, "{syncs} syncs for {writes} writes");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_quiet_node_returns_the_memory_of_deleted_keys_to_the_system() {
+    const KEYS: u64 = 100;
+    let cluster = ProcessCluster::bootstrap(TIGHT);
+    let resident_bytes = || cluster.nodes.iter().map(|node| node.memory_bytes("VmRSS")).collect::<Vec<_>>();
+    (0..KEYS).for_each(|key| cluster.put(0, &format!("k{key}"), &vec![b'v'; VALUE_BYTES]));
+    cluster.assert_replicas_equal();
+    let full_bytes = resident_bytes();
+    (0..KEYS).for_each(|key| cluster.put(0, &format!("k{key}"), b""));
+    eventually("each node has shrunk by a third of the data", || {
+        resident_bytes().iter().zip(&full_bytes).all(|(now, full)| now + (KEYS << 20) / 3 < *full).then_some(())
+    });
 }

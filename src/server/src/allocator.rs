@@ -11,6 +11,7 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_long;
+use std::ops::Range;
 
 use libmimalloc_sys::{
     mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_arena_purge_mult, mi_option_get,
@@ -28,6 +29,12 @@ const PURGE_DELAY_PROMPT_MS: c_long = 2;
 
 /// Near the memory limit, a zeroed block of at least this size takes memory only where it is written to.
 const SPARSE_BYTES_MIN: usize = 512 << 10;
+/// A block of these sizes gets whole slices, and much of the last one may stay unused.
+const TRIMMED_BYTES: Range<usize> = 81_921..SPARSE_BYTES_MIN;
+/// The unit in which mimalloc hands out memory for its pages.
+const SLICE_BYTES: usize = SizeClass::PAGE_BYTES_MIN;
+/// mimalloc begins a large block less than this far into its first slice, to spread blocks over the processor's cache.
+const OFFSET_BYTES_MAX: usize = 4 << 10;
 /// A multiple of the system's page size.
 const PAGE_BYTES_MAX: usize = 64 << 10;
 
@@ -60,6 +67,13 @@ pub(crate) fn release_freed_pages() {
     unsafe { mi_collect(true) }
 }
 
+/// Returns the pages that were freed longer ago than their delay. mimalloc itself looks only after many allocations,
+/// which a quiet node, or one with large values, takes long to make.
+pub(crate) fn release_expired_pages() {
+    // SAFETY: it may be called at any time, from any thread.
+    unsafe { mi_collect(false) }
+}
+
 /// Chooses between returning freed pages to the system within milliseconds, and keeping them for a second.
 pub(crate) fn set_prompt_release(is_prompt: bool) {
     // SAFETY: each stores one word, which other threads only read, and either value will do for them.
@@ -90,6 +104,24 @@ fn alloc_sparse(layout: Layout) -> *mut u8 {
         block.write_bytes(0, head_bytes);
         zero_pages(block.add(head_bytes), page_bytes);
         block.add(head_bytes + page_bytes).write_bytes(0, layout.size() - head_bytes - page_bytes);
+        block
+    }
+}
+
+/// Allocates a block, and returns the rest of its last slice to the system. An earlier block may have made that resident,
+/// and nothing else can use it.
+#[cold]
+fn alloc_trimmed(layout: Layout) -> *mut u8 {
+    let whole_bytes = (layout.size() + OFFSET_BYTES_MAX).next_multiple_of(SLICE_BYTES) - OFFSET_BYTES_MAX;
+    let page_bytes = rustix::param::page_size();
+    // SAFETY: the rest lies within the new block, which nobody else has, and consists of whole pages.
+    unsafe {
+        let block: *mut u8 = mi_malloc_aligned(whole_bytes, layout.align()).cast();
+        let start = (block.addr() + layout.size()).next_multiple_of(page_bytes);
+        let end = (block.addr() + whole_bytes) / page_bytes * page_bytes;
+        if !block.is_null() && start < end {
+            zero_pages(block.with_addr(start), end - start);
+        }
         block
     }
 }
@@ -137,7 +169,9 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count_allocation();
-        if is_naturally_aligned(layout.size(), layout.align()) {
+        if TRIMMED_BYTES.contains(&layout.size()) && is_release_prompt() {
+            alloc_trimmed(layout)
+        } else if is_naturally_aligned(layout.size(), layout.align()) {
             unsafe { mi_malloc(layout.size()).cast() }
         } else {
             unsafe { mi_malloc_aligned(layout.size(), layout.align()).cast() }
@@ -219,6 +253,25 @@ mod tests {
                 block.copy_from_slice(&ones);
                 blocks.push(block);
             }
+        }
+    }
+
+    #[test]
+    fn a_trimmed_block_keeps_nothing_of_a_larger_one_resident_and_leaves_its_neighbours_alone() {
+        let (size, ones) = (TRIMMED_BYTES.start, vec![1_u8; 2 * SLICE_BYTES - OFFSET_BYTES_MAX]);
+        assert!(SizeClass::of(size - 1).is_some() && SizeClass::of(size).is_none());
+        let mut blocks = vec![ones.clone(); 4];
+        for _ in 0..8 {
+            blocks.remove(0);
+            let start = alloc_trimmed(Layout::for_value(&ones[..size]));
+            assert_eq!(unsafe { libmimalloc_sys::mi_usable_size(start.cast()) }, ones.len());
+            let mut block = unsafe { Vec::from_raw_parts(start, ones.len(), ones.len()) };
+            assert!(start.addr() % SLICE_BYTES < OFFSET_BYTES_MAX);
+            let kept_bytes = block[size..].iter().filter(|byte| **byte != 0).count();
+            assert!(kept_bytes < 2 * rustix::param::page_size(), "{kept_bytes}");
+            assert!(blocks.iter().all(|other| *other == ones));
+            block.copy_from_slice(&ones);
+            blocks.push(block);
         }
     }
 

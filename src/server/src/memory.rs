@@ -19,7 +19,6 @@ use steadfast_raft::node::NodeTuning;
 use steadfast_service::Node;
 use steadfast_service::events::pubsub::PubSubMemoryBudget;
 use steadfast_sys::memory::ProcessMemory;
-use steadfast_sys::runtime::spawn_blocking;
 use tokio::sync::Semaphore;
 
 use crate::allocator;
@@ -48,7 +47,7 @@ const OVERFLOWS_MAX: usize = 8;
 /// Subscriptions, and unread messages, get at most 1/N of the memory limit.
 const SUBSCRIPTIONS_DIVISOR: u64 = 16;
 const MESSAGES_DIVISOR: u64 = 8;
-/// Within the last 1/N of the memory limit, freed pages are released every `RELEASE_INTERVAL`.
+/// Within the last 1/N of the memory limit, each check releases all freed pages.
 const RELEASE_DIVISOR: u64 = 4;
 /// What the shards leave free for requests and replies that are on their way, which do not wait for the process to shrink:
 /// this much, and one of the largest values if those are larger than under the smallest limit.
@@ -234,16 +233,19 @@ pub(crate) fn process_memory(limit_bytes: u64) -> ProcessMemory {
     ProcessMemory { release_empty_pages: Some(allocator::release_freed_pages), ..memory }
 }
 
-/// Keeps freed memory from counting against the limit: under load, a second of it is hundreds of MiB.
-pub(crate) async fn release_freed_pages_near_limit(limit_bytes: u64) {
+/// Returns freed memory to the system for as long as the process runs, and the sooner the nearer the limit is: under
+/// load, a second of it is hundreds of MiB. It takes a thread of its own, which no request holds up.
+pub(crate) fn keep_releasing_freed_pages(limit_bytes: Option<u64>) -> ! {
     loop {
-        tokio::time::sleep(RELEASE_INTERVAL).await;
-        let left_bytes = limit_bytes.saturating_sub(resident_bytes());
-        allocator::set_prompt_release(left_bytes < PROMPT_RELEASE_BYTES);
-        if left_bytes < limit_bytes / RELEASE_DIVISOR && spawn_blocking(allocator::release_freed_pages).await.is_err() {
-            // The runtime is shutting down.
-            return;
+        let left_bytes = limit_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(resident_bytes()));
+        let is_prompt = left_bytes < PROMPT_RELEASE_BYTES;
+        allocator::set_prompt_release(is_prompt);
+        if limit_bytes.is_some_and(|limit| left_bytes < limit / RELEASE_DIVISOR) {
+            allocator::release_freed_pages();
+        } else {
+            allocator::release_expired_pages();
         }
+        std::thread::sleep(if is_prompt { TIGHT_CHECK_INTERVAL } else { RELEASE_INTERVAL });
     }
 }
 

@@ -70,9 +70,8 @@ pub fn run(config: ValidatedConfig, dev_console_port: Option<u16>) -> anyhow::Re
     if config.threads.follows_load {
         runtime.spawn(threads.clone().scale_with_load());
     }
-    if let Some(limit_bytes) = config.memory_limit {
-        runtime.spawn(memory::release_freed_pages_near_limit(limit_bytes));
-    }
+    let (releaser, limit_bytes) = (std::thread::Builder::new().name("memory".to_owned()), config.memory_limit);
+    releaser.spawn(move || memory::keep_releasing_freed_pages(limit_bytes)).context("cannot start a thread")?;
     if let Some(file) = config.token_file.clone() {
         runtime.spawn(reload_token(file.path, file.token));
     }
