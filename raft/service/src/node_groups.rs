@@ -54,13 +54,33 @@ impl Node {
         self.inner.ctx.with_cluster_map(regroupings)
     }
 
+    /// Returns a number that rises with each change of the recorded groups, such as another master.
+    pub fn groups_version(&self) -> u64 {
+        self.inner.ctx.with_cluster_map(groups_version)
+    }
+
     /// Waits until the slots have been divided more than `known` times.
     pub fn wait_for_regrouping(&self, known: u64) -> BoxFuture<'_, ()> {
+        self.wait_until_above(known, regroupings)
+    }
+
+    /// Waits until the [groups' version](Self::groups_version) is above `known`.
+    pub fn wait_for_newer_groups(&self, known: u64) -> BoxFuture<'_, ()> {
+        self.wait_until_above(known, groups_version)
+    }
+
+    fn wait_until_above(&self, known: u64, count: fn(&ClusterMap) -> u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut tables = self.inner.ctx.watch_routing_table();
-            let changed = tables.wait_for(|table| known < regroupings(table.cluster_map()));
+            let changed = tables.wait_for(|table| known < count(table.cluster_map()));
             changed.await.expect("the node keeps the sending end");
         })
+    }
+
+    /// Whether this node is being removed or replaced, or has been.
+    pub fn is_departing(&self) -> bool {
+        let phase = self.inner.ctx.with_cluster_map(|map| map.nodes().get(&self.id()).map(|it| it.phase));
+        matches!(phase, None | Some(NodePhase::Leaving { .. }))
     }
 
     pub fn role_for_slot(&self, slot: Slot) -> GroupRole {
@@ -146,4 +166,8 @@ impl Node {
 
 fn regroupings(map: &ClusterMap) -> u64 {
     map.node_groups().map_or(0, |groups| groups.regroupings)
+}
+
+fn groups_version(map: &ClusterMap) -> u64 {
+    map.node_groups().map_or(0, |groups| groups.version)
 }

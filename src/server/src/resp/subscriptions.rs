@@ -37,7 +37,8 @@ pub(super) struct RedisSubscriptions {
     /// Present while there are subscriptions.
     subscriber: Option<Subscriber>,
     has_changed: bool,
-    /// The number of regroupings as of which the shard channels belong to this node.
+    /// The version of the node groups, and their number of regroupings, as of which the shard channels belong here.
+    groups_version: u64,
     regroupings: u64,
 }
 
@@ -57,6 +58,7 @@ impl RedisSubscriptions {
             node: port.node.clone(),
             subscriber: None,
             has_changed: false,
+            groups_version: 0,
             regroupings: 0,
         }
     }
@@ -103,7 +105,7 @@ impl RedisSubscriptions {
         }
         let mut names = names.to_vec();
         if self.count(SubscriptionKind::ShardChannel) == 0 {
-            self.regroupings = self.port.node.regroupings();
+            self.note_groups();
         }
         if subscribes {
             self.port.node.events().skip_earlier_notifications();
@@ -165,13 +167,22 @@ impl RedisSubscriptions {
         self.port.is_for_cluster_clients && 0 < self.count(SubscriptionKind::ShardChannel)
     }
 
-    /// Ends the subscriptions to shard channels that a regrouping has given to another master, as Redis does. The client
-    /// subscribes there, and would get each message twice. Returns whether any has ended.
+    /// Returns whether the slots have been divided anew since the last call.
+    fn note_groups(&mut self) -> bool {
+        self.groups_version = self.port.node.groups_version();
+        std::mem::replace(&mut self.regroupings, self.port.node.regroupings()) != self.regroupings
+    }
+
+    /// Ends the subscriptions to shard channels that have another master, after a regrouping or before this node leaves.
+    /// As with Redis, the client then subscribes there, instead of hearing each message twice or losing its connection.
+    /// Returns whether any has ended.
     pub(super) fn end_moved_subscriptions(&mut self, replies: &mut ReplyBuffer, protocol: RespVersion) -> bool {
-        if !self.follows_groups() || self.regroupings == self.port.node.regroupings() {
+        if !self.follows_groups() || self.groups_version == self.port.node.groups_version() {
             return false;
         }
-        self.regroupings = self.port.node.regroupings();
+        if !self.note_groups() && !self.port.node.is_departing() {
+            return false;
+        }
         let Some(subscriber) = &mut self.subscriber else { return false };
         let mut moved = subscriber.subscribed_names(SubscriptionKind::ShardChannel);
         moved.retain(|name| self.port.node.role_for_slot(Slot::for_key_bytes(name)) != GroupRole::Master);
@@ -223,7 +234,7 @@ impl RedisSubscriptions {
             biased;
             () = subscriber.messages_ready() => {}
             () = sleep(RIGHTS_CHECK_INTERVAL), if has_user => {}
-            () = async { self.port.node.wait_for_regrouping(self.regroupings).await }, if self.follows_groups() => {}
+            () = async { self.port.node.wait_for_newer_groups(self.groups_version).await }, if self.follows_groups() => {}
         }
     }
 }

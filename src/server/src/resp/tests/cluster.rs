@@ -272,6 +272,31 @@ fn after_a_regrouping_replicas_redirect_and_end_their_shard_subscriptions() {
 }
 
 #[test]
+fn a_master_that_leaves_ends_its_shard_subscriptions_and_a_node_that_stays_does_not() {
+    with_nodes(5, 2, async |nodes| {
+        nodes.groups().await;
+        let remove = async |at: usize| {
+            nodes.change(MembershipChangeRequest::Remove { node: nodes.ports[at].node.id() }).await;
+        };
+        remove(1).await;
+        let master = nodes.groups().await[0][0];
+        let mut listeners = [master, 0].map(|at| RespTestClient::connect(&nodes.cluster_ports[at]));
+        assert_eq!(listeners[1].run_inline("READONLY").await, "+OK");
+        for listener in &mut listeners {
+            listener.send("SSUBSCRIBE news\r\n").await;
+            listener.read_until(":1").await;
+        }
+        // A departure without data would end before the group has another master.
+        nodes.disks.iter().for_each(|disk| disk.set_sync_latency(Duration::from_millis(100)));
+        remove(master).await;
+        assert_eq!(nodes.ports[0].node.regroupings(), 1);
+        assert!(listeners[0].read_until(":0").await.contains(" sunsubscribe "));
+        nodes.ask(0, "SPUBLISH news end").await;
+        assert!(!listeners[1].read_until("end").await.contains(" sunsubscribe "));
+    });
+}
+
+#[test]
 fn keys_must_share_a_slot_and_only_a_lone_group_offers_all_keys_to_scripts() {
     for count in [3, 6] {
         with_nodes(count, 2, async |nodes| {
