@@ -470,7 +470,8 @@ fn revokes(command: &str, release: ReleaseVersion) -> bool {
 
 #[test]
 fn an_update_that_misses_its_key_revokes_a_miss_lease_since_release_0_6() {
-    for command in ["SET a new XX", "SET a new IFEQ old", "MC.SET a new XX", "MC.APPEND a more", "MC.INCR a"] {
+    let updates = ["SET a new XX", "SET a new IFEQ old", "MC.SET a new XX", "MC.APPEND a more", "MC.INCR a"];
+    for command in updates.into_iter().chain(["DELEX a IFEQ old", "DELEX a IFNE new"]) {
         assert!(revokes(command, ReleaseVersion::V0_6), "{command}");
         assert!(!revokes(command, ReleaseVersion::V0_5), "{command}");
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::commands::cost::CommandCost;
+use crate::commands::key::lease::revoke_lease_for_missed_update;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
@@ -32,6 +33,7 @@ pub(crate) const DELEX: CommandSpec = CommandSpec {
                 let stored =
                     edit.read_string(&key).or(Err("Key should be of string type if conditions are specified"))?;
                 if stored.is_none() || !condition.holds(stored)? {
+                    revoke_lease_for_missed_update(edit, &key);
                     return Ok(RedisReply::Integer(0));
                 }
             }
