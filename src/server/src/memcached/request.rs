@@ -114,6 +114,9 @@ pub(super) enum RequestHead {
     Fatal(MemcachedRequest),
 }
 
+/// The binary protocol's set, and its quiet form.
+const SET_OPCODES: [u8; 2] = [0x01, 0x11];
+
 pub(super) type OperationCall = (&'static CommandSpec, Vec<Bytes>);
 
 impl MemcachedRequest {
@@ -127,9 +130,13 @@ impl MemcachedRequest {
 
     /// Refuses the request for the size of its value.
     pub(super) fn refuse_value(&mut self) {
-        // As in memcached, `cas` keeps the old value, although a meta or binary set with a CAS value does not.
-        let is_cas = self.format == Format::Text && self.cas.is_some();
-        if self.command == MemcachedCommand::Store(StoreMode::Set) && !is_cas {
+        // With a CAS value, `cas` and the binary add and replace run as sets too. As in memcached, they keep the old value.
+        let was_sent_as_set = match self.format {
+            Format::Text => self.cas.is_none(),
+            Format::Meta { .. } => true,
+            Format::Binary { opcode, .. } => SET_OPCODES.contains(&opcode),
+        };
+        if self.command == MemcachedCommand::Store(StoreMode::Set) && was_sent_as_set {
             (self.command, self.marks_stale) = (MemcachedCommand::StoreTooLarge, false);
         } else {
             self.error = Some(MemcachedError::TooLarge);

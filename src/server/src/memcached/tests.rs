@@ -273,6 +273,11 @@ fn value_over_the_limit_deletes_the_old_one_and_is_not_taken_for_commands() {
         client.check(&(store("set a") + &store("append b")), &error.repeat(2)).await;
         let revision = client.run("mg b c|").await.replace("HD c", "").replace("MN|", "");
         client.check(&store("cas b").replacen('|', &format!(" {revision}"), 1), error).await;
+        for add_or_replace in [0x02, 0x03] {
+            let mut request = packet(add_or_replace, &[0; 8], b"b", &vec![b'v'; MIB + 1]);
+            request[16..24].copy_from_slice(&revision.trim_end_matches('|').parse::<u64>().unwrap().to_be_bytes());
+            assert_eq!(MemcachedTestClient::connect(&open_port(&node, None)).run_packet(request).await.0, 0x03);
+        }
         let long_key = format!("set {} 0 0 9|flush_all|", "k".repeat(251));
         client.check(&long_key, "CLIENT_ERROR bad command line format|").await;
         client.check("get a b|", "VALUE b 0 1|v|END|").await;
