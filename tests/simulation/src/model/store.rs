@@ -642,6 +642,8 @@ impl<'a> Store<'a> {
         let Some(request) = command.as_write_request() else { return taken };
         for call in request.calls() {
             let mut alone = request.clone();
+            // An earlier call may have changed a watched key.
+            alone.conditions.clear();
             alone.commands = vec![KeyCommand::Call(call.clone())].into();
             let changed = trial.apply(&entry(LogCommand::Write(alone))).changes.keys;
             let is_source = |key: &Key| match call.name() {
