@@ -235,6 +235,7 @@ pub(crate) fn process_memory(limit_bytes: u64) -> ProcessMemory {
 
 /// Returns freed memory to the system for as long as the process runs, and the sooner the nearer the limit is: under
 /// load, a second of it is hundreds of MiB. It takes a thread of its own, which no request holds up.
+#[expect(clippy::disallowed_methods, reason = "no runtime shares the thread")]
 pub(crate) fn keep_releasing_freed_pages(limit_bytes: Option<u64>) -> ! {
     loop {
         let left_bytes = limit_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(resident_bytes()));
