@@ -1,6 +1,7 @@
 """What happens during the year. The operator does what the manual says."""
 
 import contextlib
+import json
 import math
 import shutil
 import subprocess
@@ -205,6 +206,9 @@ def switch(year: Year, source: Site, standby: Site) -> None:
     with year.backup_lock:
         source.cli("stream", *year.to_standby(standby), "--cut-over")
         year.shop.deploy(standby)
+        for job in json.loads(source.cli("-o", "json", "job", "list"))["jobs"]:
+            if job["kind"] == "backup":
+                source.cli("job", "retire", job["id"])
     year.jobs["standby"].expect_end(0, "")
     year.start_standby(standby, source)
 

@@ -173,7 +173,8 @@ impl BackupOutput {
             Self::Switched { from, to, paused_ms } => format!(
                 "cluster {to} takes writes, and cluster {from} is its standby\n  \
  state  no write was lost{}\n  \
- next   point all clients and backups at {to:.8}, and stream back, with the addresses and the logins exchanged",
+ next   point all clients and backups at {to:.8}, and stream back, with the addresses and the logins exchanged;\n         \
+ at {from:.8}, run `steadfast job retire ID` for each backup that has moved",
                 paused_ms.map(|ms| format!("; neither took writes for {ms} ms")).unwrap_or_default()
             ),
             Self::MoveChecked { source, findings } => describe_move(source, findings),
