@@ -202,13 +202,23 @@ def undone_flush(year: Year) -> None:
     year.shop.deploy(year.first)
 
 
-def switch(year: Year, source: Site, standby: Site) -> None:
+def try_cut_over(year: Year, source: Site, standby: Site) -> bool:
+    """Returns False if the command has changed nothing, and advises to wait for the standby's copy."""
     with year.backup_lock:
-        source.cli("stream", *year.to_standby(standby), "--cut-over")
+        done = source.try_cli("stream", *year.to_standby(standby), "--cut-over")
+        if done.returncode and "let its copy of all keys finish" in done.stderr:
+            year.diary.say("the standby is still copying")
+            return False
+        assert done.returncode == 0, f"the cut-over has exited with {done.returncode}: {done.stdout}{done.stderr}"
         year.shop.deploy(standby)
         for job in json.loads(source.cli("-o", "json", "job", "list"))["jobs"]:
             if job["kind"] == "backup":
                 source.cli("job", "retire", job["id"])
+    return True
+
+
+def switch(year: Year, source: Site, standby: Site) -> None:
+    await_true("the cut-over", lambda: try_cut_over(year, source, standby))
     year.jobs["standby"].expect_end(0, "")
     year.start_standby(standby, source)
 
