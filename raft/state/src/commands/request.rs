@@ -114,6 +114,15 @@ impl WriteRequest {
         if names_script { limit::killed_at(position) } else { why.clone() }
     }
 
+    /// Returns the keys that a transaction means to update: it writes them on condition that they exist. If it fails, it
+    /// revokes their miss leases. A condition on a revision may be an earlier holder's, which must not harm a later one.
+    pub(crate) fn keys_to_update(&self) -> impl Iterator<Item = &Key> {
+        let is_transaction = matches!(self.mode, Atomicity::Transaction { .. });
+        let needs_key = |it: &&Condition| matches!(it.predicate, Predicate::Present | Predicate::ValueIs(_));
+        let is_written = |key: &&Key| self.commands.iter().any(|it| it.is_write() && it.key() == Some(key));
+        self.conditions.iter().filter(move |_| is_transaction).filter(needs_key).map(|it| &it.key).filter(is_written)
+    }
+
     pub(crate) fn fence_holds(&self, keyspace: &Keyspace) -> bool {
         self.modifiers().fences().all(|fence| keyspace.sessions.check_fence(fence).is_ok())
     }
@@ -214,10 +223,11 @@ pub(crate) fn execute(
     if !request.fence_holds(keyspace) {
         return Ok(WriteResult::refused(SessionError::Fenced));
     }
-    let succeeded = request.conditions_hold(keyspace);
-    let commands = match &request.mode {
-        _ if succeeded => &request.commands[..],
-        Atomicity::Transaction { otherwise, .. } => &otherwise[..],
+    if request.conditions_hold(keyspace) {
+        return run_within_limits(&request.commands, &request.mode, true, keyspace, changes);
+    }
+    match &request.mode {
+        Atomicity::Transaction { otherwise, .. } => run_failed_transaction(request, otherwise, keyspace, changes),
         Atomicity::Single => {
             // One that names a revision may be from an earlier lease's holder, which must not harm a later one.
             if let [Condition { key, predicate: Predicate::Present }] = &request.conditions[..] {
@@ -225,14 +235,45 @@ pub(crate) fn execute(
                 revoke_lease_for_missed_update(&mut keyspace.begin_write(changes, context), key);
             }
             let stored = request.conditions.first().and_then(|it| keyspace.get(&it.key));
-            return Ok(WriteResult::ConditionFailed { current: stored.map(StoredKeyValue::revision) });
+            Ok(WriteResult::ConditionFailed { current: stored.map(StoredKeyValue::revision) })
         }
-        Atomicity::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
-    };
+        Atomicity::Batch(_) => Ok(WriteResult::ConditionFailed { current: None }),
+    }
+}
 
+/// Revokes the miss leases of the keys that a transaction meant to update, and runs its commands for a failure. If those
+/// are undone, so is the revocation.
+fn run_failed_transaction(
+    request: &WriteRequest,
+    otherwise: &[KeyCommand],
+    keyspace: &mut Keyspace,
+    changes: &mut AppliedKeyChanges,
+) -> Result<WriteResult, NamespaceViolation> {
+    let mut start = None;
+    for key in request.keys_to_update() {
+        if keyspace.get(key).is_none() {
+            start.get_or_insert_with(|| keyspace.savepoint(changes)).undo.save(keyspace, key);
+            let context = CommandContext::for_atomicity_mode(&request.mode);
+            revoke_lease_for_missed_update(&mut keyspace.begin_write(changes, context), key);
+        }
+    }
+    let result = run_within_limits(otherwise, &request.mode, false, keyspace, changes);
+    if let Some(start) = start.filter(|_| !matches!(result, Ok(WriteResult::Executed { .. }))) {
+        keyspace.roll_back_to(start, changes);
+    }
+    result
+}
+
+fn run_within_limits(
+    commands: &[KeyCommand],
+    mode: &Atomicity,
+    succeeded: bool,
+    keyspace: &mut Keyspace,
+    changes: &mut AppliedKeyChanges,
+) -> Result<WriteResult, NamespaceViolation> {
     // Only running the commands shows whether they exceed a namespace's limit. If they do, they are undone.
     let savepoint = keyspace.savepoint_for_limits(|| namespace_limited_keys(commands), changes);
-    let result = run_commands(commands, &request.mode, succeeded, keyspace, changes);
+    let result = run_commands(commands, mode, succeeded, keyspace, changes);
     keyspace.roll_back_if_over_limits(savepoint, changes).map(|()| result)
 }
 

@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::Encode;
-use steadfast_codec::types::{BootNumber, LogTime, MembershipOperationId, NodeId, ShardId, Slot, SlotMapEpoch};
+use steadfast_codec::types::{
+    BootNumber, LogTime, MembershipOperationId, NodeId, ReleaseVersion, Revision, ShardId, Slot, SlotMapEpoch, Value,
+};
 use steadfast_state::commands::cross_shard::shares::{ShareResult, Shares};
 use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::direct::{DirectCommitId, DirectRole, DirectStep};
 use steadfast_state::entry::meta::{MetaCommand, Seal};
 use steadfast_state::entry::modifiers::RequestModifiers;
 use steadfast_state::entry::reply::{LogCommandResult, WriteResult};
-use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::two_phase::TwoPhaseStep;
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine, SlotUnavailable};
 
@@ -128,6 +132,52 @@ fn overlapping_direct_commits_answer_store_and_notify_as_one_shard_does() {
         assert_eq!(contents(several.shards.values(), several.now), contents([&one], several.now), "round {round}");
     }
     assert!(10 < overlaps && 3 < early_ends, "{overlaps} rounds with overlaps, {early_ends} failed conditions");
+}
+
+#[test]
+fn a_failed_transaction_revokes_the_miss_lease_of_a_key_that_it_meant_to_update_on_every_path() {
+    let value = || Value::try_from(Bytes::from("new")).expect("it is short");
+    let put = |name| KeyCommand::Put { key: key(name), value: value(), ttl: None };
+    let on = |name, predicate| Condition { key: key(name), predicate };
+    let is_revoked = |conditions: &[Condition], otherwise: &[KeyCommand], release| {
+        let (then, lease) = (vec![put("b"), put("a")], "MISSLEASE a 5000");
+        let request = WriteRequest::transaction(conditions.to_vec(), then, otherwise.to_vec(), 1 << 20);
+        let (mut one, mut several) = (one_shard(), Cluster { release, ..Cluster::new() });
+        let alone = |text| {
+            let mut request = commands(text);
+            request.batch_options_mut().expect("it is a batch").release = release;
+            LogCommand::Write(request)
+        };
+        let setup = "RPUSH list x|SET b old|MISSLEASE a 5000";
+        log(&mut one, alone(setup));
+        several.commit(setup);
+
+        let ended = release == ReleaseVersion::V0_6 && {
+            let shares = Shares::of(&request, owner_of).expect("it has two shards");
+            let mut trial = Cluster { shards: several.shards.clone(), ..Cluster::new() };
+            trial.decide(&shares, id(1)).0.is_some()
+        };
+        let LogCommandResult::Write(expected) = log(&mut one, LogCommand::Write(request.clone())) else { panic!() };
+        assert_eq!(without_revisions(several.prepare_all(&[request]).remove(0)), without_revisions(expected));
+        several.finish(true);
+        assert_eq!(contents(several.shards.values(), several.now), contents([&one], several.now));
+
+        let is_held = |replies: Vec<RedisReply>| replies == [RedisReply::Integer(-5_000)];
+        let LogCommandResult::Write(asked) = log(&mut one, alone(lease)) else { panic!("it was refused") };
+        let is_revoked = !is_held(asked.into_call_replies().expect("nothing is watched"));
+        assert_eq!(!is_held(several.commit(lease)), is_revoked, "the shards differ from one");
+        assert!(!(ended && is_revoked), "a direct commit has left the lease");
+        is_revoked
+    };
+    let (exists, latest) = ([on("a", Predicate::Present)], ReleaseVersion::V0_6);
+    assert!(is_revoked(&exists, &[], latest));
+    assert!(is_revoked(&exists, &[put("c")], latest));
+    assert!(is_revoked(&[on("a", Predicate::ValueIs(value()))], &[], latest));
+    assert!(is_revoked(&[on("b", Predicate::ValueIs(value())), on("a", Predicate::Present)], &[], latest));
+    assert!(!is_revoked(&exists, &[], ReleaseVersion::V0_5));
+    assert!(!is_revoked(&exists, &[KeyCommand::Get(key("list"))], latest), "an aborted transaction has no effect");
+    assert!(!is_revoked(&[on("a", Predicate::RevisionIs(Revision(999)))], &[], latest), "it may be an earlier holder");
+    assert!(!is_revoked(&[on("c", Predicate::Present)], &[], latest), "it has not missed the key");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{ReleaseVersion, Slot};
+use steadfast_codec::types::{Key, ReleaseVersion, Slot};
 
 use super::keyspace::{CrossShardError, CrossShardKeyspace, CrossShardStepError, Interruption, TrafficBudget};
 use super::workspace::PartWrite;
@@ -14,7 +14,7 @@ use crate::entry::call::{RedisReply, ScriptTimeLimit};
 use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::namespace::NamespaceLimit;
 use crate::entry::reply::{KeyCommandResult, WriteResult};
-use crate::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, WriteRequest};
+use crate::entry::request::{Atomicity, BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use crate::failure::{Failure, FailureKind};
 use crate::limit;
 
@@ -115,6 +115,9 @@ impl CrossShardKeyspace {
             Atomicity::Single => self.run_single(request),
             Atomicity::Transaction { otherwise, read_bytes_max } => {
                 let succeeded = self.conditions_hold(request)?;
+                if !succeeded && ReleaseVersion::V0_6 <= self.release() {
+                    self.revoke_leases_of_missed_updates(request)?;
+                }
                 let commands = if succeeded { &request.commands[..] } else { otherwise };
                 self.run_transaction(commands, succeeded, *read_bytes_max)
             }
@@ -155,6 +158,20 @@ impl CrossShardKeyspace {
             }
         }
         Ok(true)
+    }
+
+    /// Deletes those of the keys that a failed transaction meant to update which are missing. That revokes their miss
+    /// leases, and changes nothing else.
+    fn revoke_leases_of_missed_updates(&mut self, request: &WriteRequest) -> Result<(), Failure> {
+        let revocation = |key: &Key| {
+            let is_missing = Condition { key: key.clone(), predicate: Predicate::Absent };
+            let delete = KeyCommand::Delete(key.clone());
+            PartWrite::Request(WriteRequest::transaction(vec![is_missing], vec![delete], Vec::new(), 0))
+        };
+        for (shard, keys) in self.group_by_shard(request.keys_to_update(), |key| key.as_bytes()) {
+            self.run_writes(shard, keys.into_iter().map(revocation).collect(), usize::MAX)?;
+        }
+        Ok(())
     }
 
     /// Runs a transaction's commands shard by shard: each has one key, so no command depends on another shard's.

@@ -85,7 +85,8 @@ impl<'a> Shares<'a> {
         match (result, &self.request.mode) {
             (WriteResult::ConditionFailed { .. }, _) => true,
             (WriteResult::Executed { succeeded: false, .. }, Atomicity::Transaction { otherwise, .. }) => {
-                otherwise.is_empty()
+                // Miss leases on any of its shards are left to the coordinator.
+                otherwise.is_empty() && self.request.keys_to_update().next().is_none()
             }
             _ => {
                 (self.request.commands.len(), self.request.conditions.len()) == (1, 0)
