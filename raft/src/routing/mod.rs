@@ -27,6 +27,7 @@ use crate::node::context::NodeContext;
 use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::LocalReplicas;
 
+mod backoff;
 pub mod confirm;
 pub mod cross_shard;
 pub mod final_outcome;

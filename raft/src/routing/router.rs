@@ -34,6 +34,7 @@ use steadfast_sys::runtime;
 use tokio::time::Instant;
 
 use super::RequestRouter;
+use super::backoff::{RETRY_BACKOFF_MAX, RetryBackoff};
 use super::forward::{self, RequestHeader};
 use super::request::{Attempt, AttemptResult, RequestRoute, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::node::api::{ForwardingMode, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause};
@@ -41,10 +42,6 @@ use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 
-/// The first pause between retries. It doubles, and resets when leadership changes, because a new
-/// leader refuses only until a quorum has heard from it.
-const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(1);
-const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(50);
 /// Extra wait for a forwarded request: the leader's verdict at the deadline beats a timeout.
 const FORWARD_GRACE: Duration = Duration::from_millis(200);
 /// How often a forwarded request checks whether its leader has been replaced: one that hangs keeps its connections.
@@ -75,7 +72,7 @@ impl RequestRouter {
         let started = Instant::now();
         let mut leader_hint = None;
         let mut tries = 0;
-        let mut pause = RETRY_BACKOFF_MIN;
+        let mut backoff = RetryBackoff::new();
         let mut full = DiskFullLeaders::default();
         loop {
             // Look the shard up for each attempt: a split or merge may have come between.
@@ -114,8 +111,7 @@ impl RequestRouter {
 
             // Give up at the deadline. If this process was paused meanwhile, the request gets a little more time.
             deadline = self.ctx.stalls.extend(started, deadline);
-            let now = Instant::now();
-            if deadline <= now {
+            if deadline <= Instant::now() {
                 return Err(RequestError::NotApplied(self.deadline_refusal(&target, started)));
             }
             tries += 1;
@@ -125,9 +121,11 @@ impl RequestRouter {
             let is_news = target.local_replica.is_none() && named_leader.is_some() && leader_hint.is_none();
             leader_hint = named_leader;
             if !is_news {
-                let until = deadline.min(now + pause);
-                let changed = tokio::time::timeout_at(until, Box::pin(self.wait_for_route_change(&target))).await;
-                pause = if changed.is_ok() { RETRY_BACKOFF_MIN } else { RETRY_BACKOFF_MAX.min(2 * pause) };
+                let until = backoff.next_attempt_at(deadline);
+                if tokio::time::timeout_at(until, Box::pin(self.wait_for_route_change(&target))).await.is_ok() {
+                    // A new leader refuses only until a quorum has heard from it.
+                    backoff = RetryBackoff::new();
+                }
             }
         }
     }

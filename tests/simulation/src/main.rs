@@ -48,7 +48,7 @@ use steadfast_sys::mutant::{MUTANT_ENV_VAR, Mutant};
 use tokio::time::Instant;
 
 use self::coverage::PairCounts;
-use self::run::{RunReport, run_script};
+use self::run::{RunReport, STILL_RUNS, run_script, tell_if_slow};
 use self::script::{Line, Script};
 
 /// So many seeds take about two minutes in an unoptimised build.
@@ -132,7 +132,11 @@ impl Campaign {
 fn run_campaign(campaign: &Mutex<Campaign>) {
     let next = || campaign.lock().next_script();
     while let Some((seed, script)) = next() {
-        let report = run_script(&script, false);
+        let tell = || {
+            let whole = save(&format!("seed-{seed}-whole.txt"), &script.to_string());
+            eprintln!("seed {seed} {STILL_RUNS}; it is saved as {}", whole.display());
+        };
+        let report = tell_if_slow(tell, || run_script(&script, false));
         let pairs = coverage::met_pairs(&script, &report.history);
         let mut totals = campaign.lock();
         totals.runs += 1;

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -26,6 +27,9 @@ use crate::value::Value;
 const TIME_EXCHANGE: Duration = Duration::from_secs(6);
 /// The search recurses for each operation, and unoptimised futures are large.
 pub(crate) const STACK_BYTES: usize = 256 << 20;
+/// The real time after which a run is named. Most take a second.
+const SLOW_RUN_TIME: Duration = Duration::from_mins(1);
+pub(crate) const STILL_RUNS: &str = "still runs after a minute, perhaps in a loop that takes no simulated time";
 
 #[derive(Debug, Default)]
 pub(crate) struct RunReport {
@@ -68,6 +72,16 @@ pub(crate) fn run_script(script: &Script, keeps_trace: bool) -> RunReport {
     let (mut report, panics) = catch_panics(|| run_and_judge(script, keeps_trace));
     report.violations.splice(0..0, panics);
     report
+}
+
+/// Calls `tell` if `run` is slow. That is no failure, since the machine may be busy.
+pub(crate) fn tell_if_slow<T>(tell: impl FnOnce() + Send, run: impl FnOnce() -> T) -> T {
+    let (running, ended) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || (ended.recv_timeout(SLOW_RUN_TIME) == Err(RecvTimeoutError::Timeout)).then(tell));
+        let _running = running;
+        run()
+    })
 }
 
 /// Runs a simulation on a thread of its own, so that nothing of an earlier one is left. Returns its panics too.

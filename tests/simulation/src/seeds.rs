@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use steadfast_sim::paused_runtime;
 use steadfast_sys::runtime;
 
-use crate::run::catch_panics;
+use crate::run::{STILL_RUNS, catch_panics, tell_if_slow};
 use crate::{env_number, mutant_assignment};
 
 /// The error is the first panic of any task.
@@ -35,7 +35,8 @@ pub(crate) fn run_seeds(mode: &str, fixed_count: u64, run: impl Fn(u64) -> Resul
             && let seed = next.fetch_add(1, Ordering::Relaxed)
             && seed < end
         {
-            if let Err(violation) = run(seed) {
+            let tell = || eprintln!("seed {seed} {STILL_RUNS}, and `{command} {seed}` repeats it");
+            if let Err(violation) = tell_if_slow(tell, || run(seed)) {
                 eprintln!("seed {seed} fails, and `{command} {seed}` repeats it: {violation}");
                 failed.lock().push(seed);
             }

@@ -15,7 +15,7 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::limit::{NEEDS_FULL_RUN, NEEDS_WAITERS_SERVED};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::executor::BatchExecutor;
 use super::queue::{AttemptOutcome, QueuedRequest, RequestOrigin, RetryPlan};
@@ -30,6 +30,7 @@ use crate::replica::write::propose::ProposalWithdrawalFlag;
 use crate::replica::write::script_runner::{ScriptTrial, TrialVerdict, can_answer_by_trial, yield_to_blocked_clients};
 use crate::replica::write::tags::TermTag;
 use crate::routing::RequestRouter;
+use crate::routing::backoff::RetryBackoff;
 use crate::routing::request::{
     Attempt, AttemptResult, RequestRoute, ServeAttemptError, ShardCodec, ShardDestination, ShardRequest,
 };
@@ -121,6 +122,7 @@ impl RequestRouter {
         let (started, flush) = (Instant::now(), origin.scheduled_flush.as_ref());
         let mut plan = RetryPlan { runs_alone: flush.is_some(), hold_time, may_move_shares: false };
         let mut attempt = Arc::new(request.clone().with_script_time(ScriptTimeLimit::Brief));
+        let mut backoff = RetryBackoff::new();
         loop {
             // The shards would refuse to prepare, but could not say why.
             meta.read_applied_state().state.check_restore_cordon(request).map_err(RequestRefusal::Restore)?;
@@ -134,6 +136,7 @@ impl RequestRouter {
                     let yielded_ms = yield_to_blocked_clients(started).await;
                     Arc::make_mut(&mut attempt).batch_options_mut().expect("scripts go in batches").yielded_ms =
                         yielded_ms;
+                    continue;
                 }
                 AttemptOutcome::Done(result) => return Ok(self.coordinators_response(meta, origin.tag, result)),
                 AttemptOutcome::Failed(error) => return Err(error),
@@ -144,6 +147,7 @@ impl RequestRouter {
                 AttemptOutcome::Interrupted(Interruption::Following) => return Err(FOLLOWING.into()),
                 AttemptOutcome::Interrupted(Interruption::MovesShares) => {
                     plan = RetryPlan { runs_alone: true, may_move_shares: true, ..plan };
+                    continue;
                 }
                 AttemptOutcome::Interrupted(Interruption::WorkspaceLost) => plan.runs_alone = true,
                 AttemptOutcome::Interrupted(Interruption::Unavailable(shard)) => {
@@ -163,8 +167,11 @@ impl RequestRouter {
                     let hold_time = plan.hold_time + if have_all_failed { Duration::ZERO } else { 2 * took };
                     attempt = Arc::new(request.clone().with_script_time(script_time));
                     plan = RetryPlan { runs_alone: true, hold_time, ..plan };
+                    continue;
                 }
             }
+            // An attempt can fail at once for as long as a shard changes its leader, and each pauses the other shards.
+            sleep_until(backoff.next_attempt_at(deadline)).await;
         }
     }
 
@@ -271,6 +278,7 @@ impl RequestRouter {
     ) -> AttemptResult<(Option<WriteResult>, Duration)> {
         let (is_answer, batch) = (can_answer_by_trial(&batch), Arc::new(batch));
         let mut hold_time = if is_answer { HOLD_TIME_MIN } else { Duration::ZERO };
+        let mut backoff = RetryBackoff::new();
         while Instant::now() < deadline {
             let started = Instant::now();
             let mut run = BatchExecutor::new(self, tag.term, hold_time, deadline);
@@ -282,29 +290,26 @@ impl RequestRouter {
             };
             let result = ran.and_then(|mut ran| ran.results.pop()).map(|ran| ran.result);
             run.release().await;
-            let result = match result {
-                Some(Ok(result)) => Some(result),
+            let ended = |result| Ok((result, started.elapsed()));
+            match result {
+                Some(Ok(result)) => return ended(Some(result)),
                 Some(Err(CrossShardError::OverLimit(_) | CrossShardError::Interrupted(Interruption::MovesShares))) => {
-                    None
+                    return ended(None);
                 }
                 Some(Err(CrossShardError::Interrupted(Interruption::SlowScript))) => {
-                    Some(WriteResult::Undone(NEEDS_FULL_RUN))
+                    return ended(Some(WriteResult::Undone(NEEDS_FULL_RUN)));
                 }
                 Some(Err(CrossShardError::Interrupted(Interruption::Unavailable(shard)))) => {
                     self.wait_for_participant(shard, deadline).await?;
-                    continue;
                 }
                 Some(Err(CrossShardError::Interrupted(Interruption::Following))) => return Err(FOLLOWING.into()),
-                Some(Err(CrossShardError::Interrupted(Interruption::WorkspaceLost))) => continue,
+                Some(Err(CrossShardError::Interrupted(Interruption::WorkspaceLost))) => {}
                 // The coordinator's batches run such a request, and find out what keeps the shards from being held.
-                None if is_answer && HOLD_TIME_MIN * VIEW_HOLD_MULTIPLE_MAX <= hold_time => None,
-                None if is_answer => {
-                    hold_time *= 2;
-                    continue;
-                }
+                None if is_answer && HOLD_TIME_MIN * VIEW_HOLD_MULTIPLE_MAX <= hold_time => return ended(None),
+                None if is_answer => hold_time *= 2,
                 None => break,
-            };
-            return Ok((result, started.elapsed()));
+            }
+            sleep_until(backoff.next_attempt_at(deadline)).await;
         }
         Err(overloaded_error(InflightLimitKind::Commits))
     }
