@@ -172,6 +172,9 @@ impl RequestRouter {
             }
             // An attempt can fail at once for as long as a shard changes its leader, and each pauses the other shards.
             sleep_until(backoff.next_attempt_at(deadline)).await;
+            if deadline <= Instant::now() {
+                return Err(overloaded_error(InflightLimitKind::Commits));
+            }
         }
     }
 

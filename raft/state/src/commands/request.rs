@@ -23,6 +23,7 @@ use crate::entry::session::{self, SessionError};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::lookups::LookupKind;
 use crate::keyspace::stored::StoredKeyValue;
+use crate::keyspace::undo::Savepoint;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::limit;
 
@@ -114,13 +115,27 @@ impl WriteRequest {
         if names_script { limit::killed_at(position) } else { why.clone() }
     }
 
-    /// Returns the keys that a transaction means to update: it writes them on condition that they exist. If it fails, it
-    /// revokes their miss leases. A condition on a revision may be an earlier holder's, which must not harm a later one.
-    pub(crate) fn keys_to_update(&self) -> impl Iterator<Item = &Key> {
-        let is_transaction = matches!(self.mode, Atomicity::Transaction { .. });
-        let needs_key = |it: &&Condition| matches!(it.predicate, Predicate::Present | Predicate::ValueIs(_));
-        let is_written = |key: &&Key| self.commands.iter().any(|it| it.is_write() && it.key() == Some(key));
-        self.conditions.iter().filter(move |_| is_transaction).filter(needs_key).map(|it| &it.key).filter(is_written)
+    /// Returns the keys that a transaction tests, and would have written in its other branch only. It revokes the miss
+    /// leases of those that are missing, unless it names their revision, which may be an earlier holder's.
+    pub(crate) fn keys_left_alone(&self, succeeded: bool) -> impl Iterator<Item = &Key> {
+        let (tests, taken, skipped) = match &self.mode {
+            Atomicity::Transaction { otherwise, .. } if succeeded => {
+                (&self.conditions[..], &self.commands[..], &otherwise[..])
+            }
+            Atomicity::Transaction { otherwise, .. } => (&self.conditions[..], &otherwise[..], &self.commands[..]),
+            Atomicity::Single | Atomicity::Batch(_) => Default::default(),
+        };
+        // A key that may be missing in the other branch too is not the reason why that was skipped.
+        let needs_key = move |it: &&Condition| match it.predicate {
+            Predicate::Absent => succeeded,
+            Predicate::Present | Predicate::ValueIs(_) => !succeeded,
+            Predicate::RevisionIs(_) | Predicate::Unchanged { .. } => false,
+        };
+        let writes = |branch: &[KeyCommand], key: &Key| branch.iter().any(|it| it.is_write() && it.key() == Some(key));
+        let has_revision =
+            move |key: &Key| tests.iter().any(|it| it.key == *key && matches!(it.predicate, Predicate::RevisionIs(_)));
+        let tested = tests.iter().filter(needs_key).map(|it| &it.key);
+        tested.filter(move |key| writes(skipped, key) && !writes(taken, key) && !has_revision(key))
     }
 
     pub(crate) fn fence_holds(&self, keyspace: &Keyspace) -> bool {
@@ -223,11 +238,10 @@ pub(crate) fn execute(
     if !request.fence_holds(keyspace) {
         return Ok(WriteResult::refused(SessionError::Fenced));
     }
-    if request.conditions_hold(keyspace) {
-        return run_within_limits(&request.commands, &request.mode, true, keyspace, changes);
-    }
-    match &request.mode {
-        Atomicity::Transaction { otherwise, .. } => run_failed_transaction(request, otherwise, keyspace, changes),
+    let succeeded = request.conditions_hold(keyspace);
+    let commands = match &request.mode {
+        _ if succeeded => &request.commands[..],
+        Atomicity::Transaction { otherwise, .. } => &otherwise[..],
         Atomicity::Single => {
             // One that names a revision may be from an earlier lease's holder, which must not harm a later one.
             if let [Condition { key, predicate: Predicate::Present }] = &request.conditions[..] {
@@ -235,46 +249,38 @@ pub(crate) fn execute(
                 revoke_lease_for_missed_update(&mut keyspace.begin_write(changes, context), key);
             }
             let stored = request.conditions.first().and_then(|it| keyspace.get(&it.key));
-            Ok(WriteResult::ConditionFailed { current: stored.map(StoredKeyValue::revision) })
+            return Ok(WriteResult::ConditionFailed { current: stored.map(StoredKeyValue::revision) });
         }
-        Atomicity::Batch(_) => Ok(WriteResult::ConditionFailed { current: None }),
-    }
-}
+        Atomicity::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
+    };
+    let leased = revoke_leases_of_missed_updates(request, succeeded, keyspace, changes);
 
-/// Revokes the miss leases of the keys that a transaction meant to update, and runs its commands for a failure. If those
-/// are undone, so is the revocation.
-fn run_failed_transaction(
-    request: &WriteRequest,
-    otherwise: &[KeyCommand],
-    keyspace: &mut Keyspace,
-    changes: &mut AppliedKeyChanges,
-) -> Result<WriteResult, NamespaceViolation> {
-    let mut start = None;
-    for key in request.keys_to_update() {
-        if keyspace.get(key).is_none() {
-            start.get_or_insert_with(|| keyspace.savepoint(changes)).undo.save(keyspace, key);
-            let context = CommandContext::for_atomicity_mode(&request.mode);
-            revoke_lease_for_missed_update(&mut keyspace.begin_write(changes, context), key);
-        }
-    }
-    let result = run_within_limits(otherwise, &request.mode, false, keyspace, changes);
-    if let Some(start) = start.filter(|_| !matches!(result, Ok(WriteResult::Executed { .. }))) {
-        keyspace.roll_back_to(start, changes);
+    // Only running the commands shows whether they exceed a namespace's limit. If they do, they are undone.
+    let savepoint = keyspace.savepoint_for_limits(|| namespace_limited_keys(commands), changes);
+    let result = run_commands(commands, &request.mode, succeeded, keyspace, changes);
+    let result = keyspace.roll_back_if_over_limits(savepoint, changes).map(|()| result);
+    if let Some(leased) = leased.filter(|_| !matches!(result, Ok(WriteResult::Executed { .. }))) {
+        keyspace.roll_back_to(*leased, changes);
     }
     result
 }
 
-fn run_within_limits(
-    commands: &[KeyCommand],
-    mode: &Atomicity,
+/// Revokes the miss leases of the missing keys that a transaction leaves alone. Returns what restores them.
+fn revoke_leases_of_missed_updates(
+    request: &WriteRequest,
     succeeded: bool,
     keyspace: &mut Keyspace,
     changes: &mut AppliedKeyChanges,
-) -> Result<WriteResult, NamespaceViolation> {
-    // Only running the commands shows whether they exceed a namespace's limit. If they do, they are undone.
-    let savepoint = keyspace.savepoint_for_limits(|| namespace_limited_keys(commands), changes);
-    let result = run_commands(commands, mode, succeeded, keyspace, changes);
-    keyspace.roll_back_if_over_limits(savepoint, changes).map(|()| result)
+) -> Option<Box<Savepoint>> {
+    let mut leased = None;
+    for key in request.keys_left_alone(succeeded) {
+        if keyspace.get(key).is_none() {
+            leased.get_or_insert_with(|| Box::new(keyspace.savepoint(changes))).undo.save(keyspace, key);
+            let context = CommandContext::for_atomicity_mode(&request.mode);
+            revoke_lease_for_missed_update(&mut keyspace.begin_write(changes, context), key);
+        }
+    }
+    leased
 }
 
 /// Returns the keys for which commands are checked together against the limits of namespaces. Calls are checked one by

@@ -471,11 +471,40 @@ fn revokes(command: &str, release: ReleaseVersion) -> bool {
 #[test]
 fn an_update_that_misses_its_key_revokes_a_miss_lease_since_release_0_6() {
     let updates = ["SET a new XX", "SET a new IFEQ old", "MC.SET a new XX", "MC.APPEND a more", "MC.INCR a"];
-    for command in updates.into_iter().chain(["DELEX a IFEQ old", "DELEX a IFNE new"]) {
+    for command in updates.into_iter().chain(["DELEX a IFEQ old", "DELEX a IFNE new", "DELIFEQ a old", "MOVE a 1"]) {
         assert!(revokes(command, ReleaseVersion::V0_6), "{command}");
         assert!(!revokes(command, ReleaseVersion::V0_5), "{command}");
     }
     assert!(!revokes("MC.SET a late CAS 999999", ReleaseVersion::V0_6), "an earlier holder harms no later one");
+}
+
+#[test]
+fn every_command_that_would_change_a_cached_value_revokes_its_miss_lease_or_fails() {
+    let mut random = StdRng::seed_from_u64(crate::test_seed());
+    let drawn = random_calls(&mut random, "").into_iter().filter(RedisCall::is_write);
+    let rare = ["DELIFEQ a 1", "INCREX a BYINT -1 LBOUND 0", "BITFIELD a OVERFLOW FAIL INCRBY u8 0 -1", "MOVE a 1"];
+    let (mut changes, mut silent) = (0, Vec::new());
+    for call in drawn.chain(rare.map(|text| call_for_key(text, ""))) {
+        let Some(name) = call.keys().next().map(|name| name.escape_ascii().to_string()) else { continue };
+        let run = |first: &str, last: &str| {
+            let calls = vec![call_for_key(first, &name), call.clone(), call_for_key(last, &name)];
+            let mut state = shard_owning((0, Slot::COUNT - 1));
+            let outcome = apply(&mut state, LogTime(1_000), LogCommand::Write(batch(calls, false)));
+            let LogCommandResult::Write(result) = &outcome.replies[0].result else { panic!("it was refused") };
+            result.call_replies().cloned().collect::<Vec<_>>()
+        };
+        if run("SET _ 1", "GET _").get(2).is_none_or(|after| *after == RedisReply::Bytes("1".into())) {
+            continue;
+        }
+        changes += 1;
+        let replies = run("MISSLEASE _ 5000", "MISSLEASE _ 5000");
+        // A revision may be that of an earlier holder.
+        let names_revision = call.args.iter().any(|arg| arg == "CAS");
+        if replies[2] == RedisReply::Integer(-5_000) && replies[1].failure().is_none() && !names_revision {
+            silent.push(format!("{} {:?}", call.name(), call.args));
+        }
+    }
+    assert!(100 < changes && silent.is_empty(), "of {changes} calls, these leave the lease: {silent:#?}");
 }
 
 #[test]

@@ -135,13 +135,13 @@ fn overlapping_direct_commits_answer_store_and_notify_as_one_shard_does() {
 }
 
 #[test]
-fn a_failed_transaction_revokes_the_miss_lease_of_a_key_that_it_meant_to_update_on_every_path() {
+fn a_transaction_revokes_the_miss_lease_of_a_key_that_it_would_have_updated_on_every_path() {
     let value = || Value::try_from(Bytes::from("new")).expect("it is short");
     let put = |name| KeyCommand::Put { key: key(name), value: value(), ttl: None };
     let on = |name, predicate| Condition { key: key(name), predicate };
-    let is_revoked = |conditions: &[Condition], otherwise: &[KeyCommand], release| {
-        let (then, lease) = (vec![put("b"), put("a")], "MISSLEASE a 5000");
-        let request = WriteRequest::transaction(conditions.to_vec(), then, otherwise.to_vec(), 1 << 20);
+    let is_revoked = |conditions: &[Condition], then: &[KeyCommand], otherwise: &[KeyCommand], release| {
+        let lease = "MISSLEASE a 5000";
+        let request = WriteRequest::transaction(conditions.to_vec(), then.to_vec(), otherwise.to_vec(), 1 << 20);
         let (mut one, mut several) = (one_shard(), Cluster { release, ..Cluster::new() });
         let alone = |text| {
             let mut request = commands(text);
@@ -152,11 +152,10 @@ fn a_failed_transaction_revokes_the_miss_lease_of_a_key_that_it_meant_to_update_
         log(&mut one, alone(setup));
         several.commit(setup);
 
-        let ended = release == ReleaseVersion::V0_6 && {
-            let shares = Shares::of(&request, owner_of).expect("it has two shards");
+        let ended = Shares::of(&request, owner_of).filter(|_| release == ReleaseVersion::V0_6).is_some_and(|shares| {
             let mut trial = Cluster { shards: several.shards.clone(), ..Cluster::new() };
             trial.decide(&shares, id(1)).0.is_some()
-        };
+        });
         let LogCommandResult::Write(expected) = log(&mut one, LogCommand::Write(request.clone())) else { panic!() };
         assert_eq!(without_revisions(several.prepare_all(&[request]).remove(0)), without_revisions(expected));
         several.finish(true);
@@ -169,15 +168,19 @@ fn a_failed_transaction_revokes_the_miss_lease_of_a_key_that_it_meant_to_update_
         assert!(!(ended && is_revoked), "a direct commit has left the lease");
         is_revoked
     };
-    let (exists, latest) = ([on("a", Predicate::Present)], ReleaseVersion::V0_6);
-    assert!(is_revoked(&exists, &[], latest));
-    assert!(is_revoked(&exists, &[put("c")], latest));
-    assert!(is_revoked(&[on("a", Predicate::ValueIs(value()))], &[], latest));
-    assert!(is_revoked(&[on("b", Predicate::ValueIs(value())), on("a", Predicate::Present)], &[], latest));
-    assert!(!is_revoked(&exists, &[], ReleaseVersion::V0_5));
-    assert!(!is_revoked(&exists, &[KeyCommand::Get(key("list"))], latest), "an aborted transaction has no effect");
-    assert!(!is_revoked(&[on("a", Predicate::RevisionIs(Revision(999)))], &[], latest), "it may be an earlier holder");
-    assert!(!is_revoked(&[on("c", Predicate::Present)], &[], latest), "it has not missed the key");
+    let (exists, stale) = (on("a", Predicate::Present), on("a", Predicate::RevisionIs(Revision(999))));
+    let (both, latest) = ([put("b"), put("a")], ReleaseVersion::V0_6);
+    let fails = |conditions: &[Condition], otherwise: &[KeyCommand]| is_revoked(conditions, &both, otherwise, latest);
+    let only_exists = [exists.clone()];
+    assert!(fails(&only_exists, &[]));
+    assert!(fails(&only_exists, &[put("c")]));
+    assert!(fails(&[on("a", Predicate::ValueIs(value()))], &[]));
+    assert!(fails(&[on("b", Predicate::ValueIs(value())), exists.clone()], &[]));
+    assert!(is_revoked(&[on("a", Predicate::Absent)], &[put("b")], &both, latest), "the branches are swapped");
+    assert!(!is_revoked(&only_exists, &both, &[], ReleaseVersion::V0_5));
+    assert!(!fails(&only_exists, &[KeyCommand::Get(key("list"))]), "an aborted transaction has no effect");
+    assert!(!fails(&[exists, stale], &[]), "it may be an earlier holder");
+    assert!(!fails(&[on("c", Predicate::Present)], &[]), "it has not missed the key");
 }
 
 #[test]

@@ -115,8 +115,8 @@ impl CrossShardKeyspace {
             Atomicity::Single => self.run_single(request),
             Atomicity::Transaction { otherwise, read_bytes_max } => {
                 let succeeded = self.conditions_hold(request)?;
-                if !succeeded && ReleaseVersion::V0_6 <= self.release() {
-                    self.revoke_leases_of_missed_updates(request)?;
+                if ReleaseVersion::V0_6 <= self.release() {
+                    self.revoke_leases_of_missed_updates(request, succeeded)?;
                 }
                 let commands = if succeeded { &request.commands[..] } else { otherwise };
                 self.run_transaction(commands, succeeded, *read_bytes_max)
@@ -160,15 +160,14 @@ impl CrossShardKeyspace {
         Ok(true)
     }
 
-    /// Deletes those of the keys that a failed transaction meant to update which are missing. That revokes their miss
-    /// leases, and changes nothing else.
-    fn revoke_leases_of_missed_updates(&mut self, request: &WriteRequest) -> Result<(), Failure> {
+    /// Deletes the missing keys that a transaction leaves alone. That revokes their miss leases, and changes nothing else.
+    fn revoke_leases_of_missed_updates(&mut self, request: &WriteRequest, succeeded: bool) -> Result<(), Failure> {
         let revocation = |key: &Key| {
             let is_missing = Condition { key: key.clone(), predicate: Predicate::Absent };
             let delete = KeyCommand::Delete(key.clone());
             PartWrite::Request(WriteRequest::transaction(vec![is_missing], vec![delete], Vec::new(), 0))
         };
-        for (shard, keys) in self.group_by_shard(request.keys_to_update(), |key| key.as_bytes()) {
+        for (shard, keys) in self.group_by_shard(request.keys_left_alone(succeeded), |key| key.as_bytes()) {
             self.run_writes(shard, keys.into_iter().map(revocation).collect(), usize::MAX)?;
         }
         Ok(())

@@ -36,7 +36,9 @@ impl<'a> Shares<'a> {
     pub fn of(request: &'a WriteRequest, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<Self> {
         let is_small =
             request.encoded_len() <= limits::DIRECT_BYTES_MAX && request.keys().nth(limits::DIRECT_KEYS_MAX).is_none();
-        let is_plain = request.modifiers.is_none() && !begins_with_checkpoint(&request.commands);
+        let is_plain = request.modifiers.is_none()
+            && !begins_with_checkpoint(&request.commands)
+            && request.keys_left_alone(true).next().is_none();
         if !is_small || !is_plain || !request.commands.iter().any(KeyCommand::is_write) {
             return None;
         }
@@ -86,7 +88,7 @@ impl<'a> Shares<'a> {
             (WriteResult::ConditionFailed { .. }, _) => true,
             (WriteResult::Executed { succeeded: false, .. }, Atomicity::Transaction { otherwise, .. }) => {
                 // Miss leases on any of its shards are left to the coordinator.
-                otherwise.is_empty() && self.request.keys_to_update().next().is_none()
+                otherwise.is_empty() && self.request.keys_left_alone(false).next().is_none()
             }
             _ => {
                 (self.request.commands.len(), self.request.conditions.len()) == (1, 0)

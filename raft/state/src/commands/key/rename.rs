@@ -5,6 +5,7 @@ use steadfast_codec::types::{Database, Key};
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_db, parse_integer};
 use crate::commands::cost::CommandCost;
+use crate::commands::key::lease::revoke_lease_for_missed_update;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::Failure;
@@ -66,6 +67,7 @@ pub(crate) const MOVE: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let (from, to) = parse_move(args)?;
         args.write(|edit| {
+            revoke_lease_for_missed_update(edit, &from);
             let Some(stored) = edit.get(&from).filter(|_| edit.get(&to).is_none()) else {
                 return Ok(RedisReply::Integer(0));
             };

@@ -1,6 +1,7 @@
 //! `DELIFEQ`, as in Valkey 9: releases a lock only if the caller still holds it.
 
 use crate::commands::cost::CommandCost;
+use crate::commands::key::lease::revoke_lease_for_missed_update;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
@@ -17,6 +18,9 @@ pub(crate) const DELIFEQ: CommandSpec = CommandSpec {
         let (key, value) = (args.next_key()?, args.next_bytes()?.clone());
         args.write(|edit| {
             let is_equal = edit.get_string(&key)?.is_some_and(|stored| value == stored.value_bytes());
+            if !is_equal {
+                revoke_lease_for_missed_update(edit, &key);
+            }
             Ok(RedisReply::Integer((is_equal && edit.remove(&key)).into()))
         })
     }),

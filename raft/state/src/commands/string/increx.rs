@@ -5,6 +5,7 @@ use steadfast_codec::types::{ReleaseVersion, Value};
 
 use crate::commands::args::{ExpiryTime, NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
+use crate::commands::key::lease::revoke_lease_for_missed_update;
 use crate::commands::number::{add_decimals, parse_long_double};
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
@@ -26,7 +27,10 @@ pub(crate) const INCREX: CommandSpec = CommandSpec {
             let stored = edit.get_string(&key)?;
             let (sum, reply) =
                 increment.add_to(stored.map_or(b"0", StoredString::value_bytes), options.saturates, edit.release())?;
-            let Some(sum) = sum else { return Ok(RedisReply::List(reply.into())) };
+            let Some(sum) = sum else {
+                revoke_lease_for_missed_update(edit, &key);
+                return Ok(RedisReply::List(reply.into()));
+            };
             let before = stored.and_then(StoredString::deadline);
             let deadline = match options.expiry {
                 None if options.persists => None,
