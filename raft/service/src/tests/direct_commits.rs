@@ -8,6 +8,7 @@ use steadfast_codec::Feature;
 use steadfast_codec::types::Database;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::entry::call::RedisReply;
+use steadfast_state::entry::request::Condition;
 
 use super::cross_shard::{bootstrap, call, count, is_anything_prepared, isolate, leader_of, parse, shard_of};
 use super::*;
@@ -120,6 +121,40 @@ fn a_refused_update_revokes_the_miss_lease_of_its_missing_key() {
             assert!(gets_lease().await);
             assert_eq!(call(&hosts[1], &["MGET", stored, missing]).await, Ok(values(&["old", ""])));
         }
+        assert_eq!(hosts[0].node.inner.router.coordinator.stats.direct_fallbacks.get(), 0);
+    });
+}
+
+#[test]
+fn a_transaction_that_leaves_a_key_alone_revokes_its_miss_lease_without_the_coordinator() {
+    with_five_nodes(1, async |hosts, _, [a, b, ..]| {
+        let key = |name: &'static str| Key::new(Database::default(), name.into()).expect("it is short");
+        let value = |text: &'static str| Value::try_from(Bytes::from(text)).expect("it is short");
+        let put = |name| KeyCommand::Put { key: key(name), value: value("new"), ttl: None };
+        let on = |name, predicate| Condition { key: key(name), predicate };
+        let is = |name, text| on(name, Predicate::ValueIs(value(text)));
+        let gets_lease =
+            async || matches!(call(&hosts[1], &["MISSLEASE", b, "60000"]).await, Ok(RedisReply::Integer(1..)));
+        let run = async |conditions, then, otherwise| {
+            let request = WriteRequest::transaction(conditions, then, otherwise, 1 << 20);
+            let outcome = hosts[0].node.inner.router.commit_directly(&request, Instant::now() + PATIENCE).await;
+            match outcome.expect("it needs no coordinator").expect("it runs").body {
+                WriteResult::Executed { succeeded, results, .. } => (succeeded, results.len()),
+                result => panic!("{result:?}"),
+            }
+        };
+        call(&hosts[0], &["SET", a, "old"]).await.expect("it is stored");
+        assert_eq!([gets_lease().await, gets_lease().await], [true, false]);
+        assert_eq!(run(vec![is(a, "other")], vec![put(a), put(b)], vec![]).await, (false, 0));
+        assert!(!gets_lease().await, "it has not missed the key");
+        for conditions in [vec![is(a, "old"), is(b, "old")], vec![is(b, "old"), is(a, "other")]] {
+            assert_eq!(run(conditions, vec![put(a), put(b)], vec![]).await, (false, 0));
+            assert!(gets_lease().await);
+        }
+        assert_eq!(call(&hosts[1], &["MGET", a, b]).await, Ok(values(&["old", ""])));
+        assert_eq!(run(vec![on(b, Predicate::Absent)], vec![put(a)], vec![put(b)]).await, (true, 1));
+        assert!(gets_lease().await);
+        assert_eq!(call(&hosts[1], &["MGET", a, b]).await, Ok(values(&["new", ""])));
     });
 }
 

@@ -17,14 +17,14 @@
 //! 2. This node has a part dropped only if it has sent no decision, or knows that the decision was refused. Anybody else
 //!    asks the home ([`super::settling`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rand::RngExt as _;
-use steadfast_codec::types::{LeaderTerm, Revision, ShardId, Slot};
+use steadfast_codec::types::{Key, LeaderTerm, Revision, ShardId, Slot};
 use steadfast_codec::{Feature, limits};
 use steadfast_state::commands::cross_shard::shares::{ShareResult, Shares};
 use steadfast_state::entry::direct::{DirectCommitId, DirectRole};
@@ -93,7 +93,7 @@ impl Abort {
 }
 
 impl RequestRouter {
-    /// Runs a request across shards as a direct commit. `None`: nothing has changed, and the coordinator must run it.
+    /// Runs a request across shards as a direct commit. `None`: no key has changed, and the coordinator must run it.
     pub fn commit_directly<'a>(
         &'a self,
         request: &'a WriteRequest,
@@ -103,12 +103,23 @@ impl RequestRouter {
             let started = Instant::now();
             // The coordinator needs time too.
             let gives_up_at = started + RETRY_TIME.min((deadline - started) / 2);
-            let mut conflicts = 0;
+            let (mut conflicts, mut has_found_keys) = (0, false);
             for tries in 1.. {
                 let shares = self.divide(request)?;
                 match self.try_direct_commit(&shares, deadline).await {
                     Ok(outcome) => return Some(outcome.map(|result| self.direct_response(result))),
-                    Err(Abort::Ended(result)) => return Some(Ok(self.direct_response(*result))),
+                    Err(Abort::Ended(result)) => {
+                        let keys = if has_found_keys { BTreeSet::new() } else { shares.keys_to_update() };
+                        match self.revoke_miss_leases(&keys, deadline).await {
+                            // A lease's holder may have stored one since, and the update must not miss that value.
+                            Ok(0) if !keys.is_empty() => {
+                                has_found_keys = true;
+                                continue;
+                            }
+                            Ok(_) => return Some(Ok(self.direct_response(*result))),
+                            Err(_) => break,
+                        }
+                    }
                     Err(Abort::NeedsCoordinator) => break,
                     Err(Abort::Conflict) => conflicts += 1,
                     Err(Abort::Busy) => {}
@@ -202,6 +213,19 @@ impl RequestRouter {
         }
         self.coordinator.stats.direct_commits.inc();
         Ok(Ok(shares.merge(results)))
+    }
+
+    /// Revokes the miss leases of those of `keys` that are missing, each on its own, and counts those keys.
+    async fn revoke_miss_leases(&self, keys: &BTreeSet<Key>, deadline: Instant) -> Result<usize, Abort> {
+        let deadline = deadline.min(Instant::now() + self.ctx.allow_for_commit(STEP_TIMEOUT));
+        let revoke = async |key| {
+            let revocation = WriteRequest::lease_revocation(key);
+            match self.send(&revocation, ForwardingMode::Proxy, deadline).await.map(|response| response.body) {
+                Ok(WriteResult::Executed { succeeded, .. }) => Ok(usize::from(succeeded)),
+                Ok(_) | Err(_) => Err(Abort::NeedsCoordinator),
+            }
+        };
+        join_all(keys.iter().map(revoke)).await.into_iter().sum()
     }
 
     async fn send_share(

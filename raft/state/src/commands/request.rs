@@ -138,6 +138,12 @@ impl WriteRequest {
         tested.filter(move |key| writes(skipped, key) && !writes(taken, key) && !has_revision(key))
     }
 
+    /// Returns a request that revokes the miss lease of `key`, and changes nothing else. It succeeds if the key is missing.
+    pub fn lease_revocation(key: &Key) -> Self {
+        let is_missing = Condition { key: key.clone(), predicate: Predicate::Absent };
+        Self::transaction(vec![is_missing], vec![KeyCommand::Delete(key.clone())], Vec::new(), 0)
+    }
+
     pub(crate) fn fence_holds(&self, keyspace: &Keyspace) -> bool {
         self.modifiers().fences().all(|fence| keyspace.sessions.check_fence(fence).is_ok())
     }

@@ -152,12 +152,20 @@ fn a_transaction_revokes_the_miss_lease_of_a_key_that_it_would_have_updated_on_e
         log(&mut one, alone(setup));
         several.commit(setup);
 
-        let ended = Shares::of(&request, owner_of).filter(|_| release == ReleaseVersion::V0_6).is_some_and(|shares| {
-            let mut trial = Cluster { shards: several.shards.clone(), ..Cluster::new() };
-            trial.decide(&shares, id(1)).0.is_some()
+        let directly = Shares::of(&request, owner_of).filter(|_| release == ReleaseVersion::V0_6).and_then(|shares| {
+            let mut trial = Cluster { shards: several.shards.clone(), sequence: several.sequence, ..Cluster::new() };
+            let (result, decided) = trial.decide(&shares, id(1));
+            for shard in SHARDS {
+                trial.log(shard, finish(1, decided.is_some()));
+            }
+            for key in shares.keys_to_update().iter().filter(|_| decided.is_none()) {
+                trial.log(owner_of(key.as_bytes()), LogCommand::Write(WriteRequest::lease_revocation(key)));
+            }
+            result.map(|result| (without_revisions(result), trial.commit(lease)))
         });
         let LogCommandResult::Write(expected) = log(&mut one, LogCommand::Write(request.clone())) else { panic!() };
-        assert_eq!(without_revisions(several.prepare_all(&[request]).remove(0)), without_revisions(expected));
+        let expected = without_revisions(expected);
+        assert_eq!(without_revisions(several.prepare_all(&[request]).remove(0)), expected);
         several.finish(true);
         assert_eq!(contents(several.shards.values(), several.now), contents([&one], several.now));
 
@@ -165,7 +173,9 @@ fn a_transaction_revokes_the_miss_lease_of_a_key_that_it_would_have_updated_on_e
         let LogCommandResult::Write(asked) = log(&mut one, alone(lease)) else { panic!("it was refused") };
         let is_revoked = !is_held(asked.into_call_replies().expect("nothing is watched"));
         assert_eq!(!is_held(several.commit(lease)), is_revoked, "the shards differ from one");
-        assert!(!(ended && is_revoked), "a direct commit has left the lease");
+        if let Some((result, asked)) = directly {
+            assert_eq!((result, !is_held(asked)), (expected, is_revoked), "a direct commit differs from one shard");
+        }
         is_revoked
     };
     let (exists, stale) = (on("a", Predicate::Present), on("a", Predicate::RevisionIs(Revision(999))));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, ReleaseVersion, Slot};
+use steadfast_codec::types::{ReleaseVersion, Slot};
 
 use super::keyspace::{CrossShardError, CrossShardKeyspace, CrossShardStepError, Interruption, TrafficBudget};
 use super::workspace::PartWrite;
@@ -14,7 +14,7 @@ use crate::entry::call::{RedisReply, ScriptTimeLimit};
 use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::namespace::NamespaceLimit;
 use crate::entry::reply::{KeyCommandResult, WriteResult};
-use crate::entry::request::{Atomicity, BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
+use crate::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, WriteRequest};
 use crate::failure::{Failure, FailureKind};
 use crate::limit;
 
@@ -162,11 +162,7 @@ impl CrossShardKeyspace {
 
     /// Deletes the missing keys that a transaction leaves alone. That revokes their miss leases, and changes nothing else.
     fn revoke_leases_of_missed_updates(&mut self, request: &WriteRequest, succeeded: bool) -> Result<(), Failure> {
-        let revocation = |key: &Key| {
-            let is_missing = Condition { key: key.clone(), predicate: Predicate::Absent };
-            let delete = KeyCommand::Delete(key.clone());
-            PartWrite::Request(WriteRequest::transaction(vec![is_missing], vec![delete], Vec::new(), 0))
-        };
+        let revocation = |key| PartWrite::Request(WriteRequest::lease_revocation(key));
         for (shard, keys) in self.group_by_shard(request.keys_left_alone(succeeded), |key| key.as_bytes()) {
             self.run_writes(shard, keys.into_iter().map(revocation).collect(), usize::MAX)?;
         }

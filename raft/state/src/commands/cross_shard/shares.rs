@@ -4,9 +4,9 @@
 //! That works only if no shard needs more from the others than their agreement. A share agrees if its conditions hold
 //! and none of its commands fails. What a failure undoes differs from request to request, and is left to the coordinator.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use steadfast_codec::types::{LogTime, Revision, ShardId};
+use steadfast_codec::types::{Key, LogTime, Revision, ShardId};
 use steadfast_codec::{CollectMap, Encode, limits};
 
 use super::split::ReplyMerge;
@@ -36,9 +36,7 @@ impl<'a> Shares<'a> {
     pub fn of(request: &'a WriteRequest, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<Self> {
         let is_small =
             request.encoded_len() <= limits::DIRECT_BYTES_MAX && request.keys().nth(limits::DIRECT_KEYS_MAX).is_none();
-        let is_plain = request.modifiers.is_none()
-            && !begins_with_checkpoint(&request.commands)
-            && request.keys_left_alone(true).next().is_none();
+        let is_plain = request.modifiers.is_none() && !begins_with_checkpoint(&request.commands);
         if !is_small || !is_plain || !request.commands.iter().any(KeyCommand::is_write) {
             return None;
         }
@@ -57,6 +55,10 @@ impl<'a> Shares<'a> {
             };
             shares.commands.push((parts.iter().map(|(shard, _)| *shard).collect(), merge));
             parts.into_iter().for_each(|(shard, part)| shares.share_of(shard).commands.push(part));
+        }
+        // These keys are missing if their shares agree, so deleting them only revokes their miss leases.
+        for key in request.keys_left_alone(true) {
+            shares.share_of(owner_of(key.as_bytes())).commands.push(KeyCommand::Delete(key.clone()));
         }
         let count = u32::try_from(shares.by_shard.len()).ok().filter(|count| 1 < *count)?;
         for share in shares.by_shard.values_mut() {
@@ -82,21 +84,27 @@ impl<'a> Shares<'a> {
         })
     }
 
-    /// Whether the result of a share that disagrees is that of the whole request, which then changes nothing.
+    /// Whether the result of a share that disagrees is that of the whole request, which then changes no key.
     pub fn is_ended_by(&self, result: &WriteResult) -> bool {
         match (result, &self.request.mode) {
             (WriteResult::ConditionFailed { .. }, _) => true,
             (WriteResult::Executed { succeeded: false, .. }, Atomicity::Transaction { otherwise, .. }) => {
-                // Miss leases on any of its shards are left to the coordinator.
-                otherwise.is_empty() && self.request.keys_left_alone(false).next().is_none()
+                otherwise.is_empty()
             }
-            _ => {
-                (self.request.commands.len(), self.request.conditions.len()) == (1, 0)
-                    && result.call_replies().eq([&RedisReply::Integer(0)])
-                    // Its refusal revokes miss leases, which is left to the coordinator.
-                    && !self.request.calls().any(is_msetex_xx)
-            }
+            _ => self.only_call().is_some() && result.call_replies().eq([&RedisReply::Integer(0)]),
         }
+    }
+
+    fn only_call(&self) -> Option<&RedisCall> {
+        self.request.calls().next().filter(|_| (self.request.commands.len(), self.request.conditions.len()) == (1, 0))
+    }
+
+    /// Returns the keys that the request updates only if they exist. It fails if one is missing, and must then revoke
+    /// that key's miss lease, which no share does: one that disagrees is undone.
+    pub fn keys_to_update(&self) -> BTreeSet<Key> {
+        let mut keys: BTreeSet<_> = self.request.keys_left_alone(false).cloned().collect();
+        keys.extend(self.only_call().into_iter().filter(|call| is_msetex_xx(call)).flat_map(RedisCall::stored_keys));
+        keys
     }
 
     /// Returns the request's result.
