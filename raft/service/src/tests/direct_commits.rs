@@ -1,6 +1,7 @@
 //! In a cluster with more nodes than replicas, small requests across shards need no coordinator.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use futures_util::future::{join, join_all};
 use steadfast_cluster::membership::changes::MembershipChangeRequest::{Merge, Split};
@@ -39,6 +40,11 @@ fn direct_commits(hosts: &[SimHost]) -> u64 {
     hosts.iter().map(|host| host.node.inner.router.coordinator.stats.direct_commits.get()).sum()
 }
 
+fn last_index(hosts: &[SimHost], shard: ShardId) -> u64 {
+    let leader = hosts[leader_of(hosts, shard)].node.inner.replicas.get(shard).expect("it leads");
+    leader.read_applied_state().position.expect("it has entries").index
+}
+
 fn has_decisions(hosts: &[SimHost]) -> bool {
     let mut replicas = hosts.iter().flat_map(|host| host.node.inner.replicas.all());
     replicas.any(|replica| !replica.read_applied_state().state.direct_decisions().is_empty())
@@ -57,11 +63,7 @@ fn keys_beside(hosts: &[SimHost], key: &str, count: usize) -> Vec<String> {
 #[test]
 fn a_write_to_two_shards_takes_three_entries_and_none_of_shard_0() {
     with_five_nodes(1, async |hosts, _, [a, b, ..]| {
-        let last_index = |shard| {
-            let leader = hosts[leader_of(hosts, shard)].node.inner.replicas.get(shard).expect("it leads");
-            leader.read_applied_state().position.expect("it has entries").index
-        };
-        let indexes = || [shard_of(hosts, a), shard_of(hosts, b), ShardId::META].map(last_index);
+        let indexes = || [shard_of(hosts, a), shard_of(hosts, b), ShardId::META].map(|shard| last_index(hosts, shard));
         let [home, participant, meta] = indexes();
         for _ in 0..10 {
             assert_eq!(call(&hosts[0], &["MSET", a, "1", b, "2"]).await, Ok(RedisReply::Done));
@@ -155,6 +157,36 @@ fn a_transaction_that_leaves_a_key_alone_revokes_its_miss_lease_without_the_coor
         assert_eq!(run(vec![on(b, Predicate::Absent)], vec![put(a)], vec![put(b)]).await, (true, 1));
         assert!(gets_lease().await);
         assert_eq!(call(&hosts[1], &["MGET", a, b]).await, Ok(values(&["new", ""])));
+
+        call(&hosts[0], &["SET", b, "old"]).await.expect("it is stored");
+        let indexes = || [a, b].map(|key| last_index(hosts, shard_of(hosts, key)));
+        wait_until(|| !has_decisions(hosts)).await;
+        let [home, participant] = indexes();
+        assert_eq!(run(vec![is(a, "new"), is(b, "other")], vec![put(a), put(b)], vec![]).await, (false, 0));
+        assert_eq!(indexes(), [home + 1, participant + 1], "another value is no reason to try again");
+        assert_eq!(call(&hosts[1], &["MGET", a, b]).await, Ok(values(&["new", "old"])));
+    });
+}
+
+#[test]
+fn an_update_never_misses_a_value_that_a_lease_holder_stores_meanwhile() {
+    with_five_nodes(1, async |hosts, _, [a, b, ..]| {
+        call(&hosts[0], &["SET", a, "old"]).await.expect("it is stored");
+        let update = ["MSETEX", "2", a, "new", b, "new", "XX"];
+        let mut outcomes = BTreeSet::new();
+        for delay_ms in 0..80 {
+            call(&hosts[0], &["DEL", b]).await.expect("it runs");
+            let Ok(RedisReply::Integer(lease)) = call(&hosts[1], &["MISSLEASE", b, "60000"]).await else { panic!() };
+            let fill = async {
+                sleep(delay_ms * MS).await;
+                call(&hosts[1], &["MC.SET", b, "old", "CAS", &lease.to_string()]).await.expect("it runs")
+            };
+            let (updated, filled) = join(call(&hosts[0], &update), fill).await;
+            let is_filled = matches!(filled, RedisReply::Integer(_));
+            assert_eq!(updated, Ok(RedisReply::Integer(is_filled.into())), "after {delay_ms} ms");
+            outcomes.insert(is_filled);
+        }
+        assert_eq!(outcomes.len(), 2, "each of the two came first");
     });
 }
 

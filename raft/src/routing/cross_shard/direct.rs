@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 use steadfast_codec::types::{Key, LeaderTerm, Revision, ShardId, Slot};
 use steadfast_codec::{Feature, limits};
-use steadfast_state::commands::cross_shard::shares::{ShareResult, Shares};
+use steadfast_state::commands::cross_shard::shares::{Refusal, ShareResult, Shares};
 use steadfast_state::entry::direct::{DirectCommitId, DirectRole};
 use steadfast_state::entry::modifiers::RequestModifiers;
 use steadfast_state::entry::reply::WriteResult;
@@ -72,8 +72,8 @@ pub(in crate::routing) struct DirectCommitter {
 /// Why an attempt at a direct commit has changed nothing. Of several reasons, the first in this list counts.
 #[derive(Debug)]
 enum Abort {
-    /// A condition has failed, and this is the request's result.
-    Ended(Box<WriteResult>),
+    /// A condition has failed.
+    Ended(Box<Refusal>),
     NeedsCoordinator,
     /// Another commit has locked a slot.
     Conflict,
@@ -103,21 +103,22 @@ impl RequestRouter {
             let started = Instant::now();
             // The coordinator needs time too.
             let gives_up_at = started + RETRY_TIME.min((deadline - started) / 2);
-            let (mut conflicts, mut has_found_keys) = (0, false);
+            let (mut conflicts, mut has_revoked) = (0, false);
             for tries in 1.. {
                 let shares = self.divide(request)?;
                 match self.try_direct_commit(&shares, deadline).await {
                     Ok(outcome) => return Some(outcome.map(|result| self.direct_response(result))),
-                    Err(Abort::Ended(result)) => {
-                        let keys = if has_found_keys { BTreeSet::new() } else { shares.keys_to_update() };
-                        match self.revoke_miss_leases(&keys, deadline).await {
-                            // A lease's holder may have stored one since, and the update must not miss that value.
-                            Ok(0) if !keys.is_empty() => {
-                                has_found_keys = true;
+                    Err(Abort::Ended(refusal)) if has_revoked => return Some(Ok(self.direct_response(refusal.result))),
+                    Err(Abort::Ended(refusal)) => {
+                        match self.revoke_miss_leases(&refusal.keys_to_revoke, deadline).await {
+                            // A lease's holder may have stored the missed key since, and the update must meet that value.
+                            Ok(0) if refusal.has_missed_key => {
+                                has_revoked = true;
                                 continue;
                             }
-                            Ok(_) => return Some(Ok(self.direct_response(*result))),
-                            Err(_) => break,
+                            Err(_) if refusal.has_missed_key => break,
+                            // If the share has missed no key, the update would fail whatever the leases' holders store.
+                            Ok(_) | Err(_) => return Some(Ok(self.direct_response(refusal.result))),
                         }
                     }
                     Err(Abort::NeedsCoordinator) => break,
@@ -251,7 +252,9 @@ impl RequestRouter {
         use RequestRefusal::{NoLeader, Overloaded};
         Err(match vote {
             Ok(vote) if shares.by_shard[&shard].agrees_by(&vote.0) => return Ok(vote),
-            Ok((result, ..)) if shares.is_ended_by(&result) => Abort::Ended(result.into()),
+            Ok((result, ..)) => {
+                shares.refusal_by(shard, result).map_or(Abort::NeedsCoordinator, |it| Abort::Ended(it.into()))
+            }
             Err(RequestError::NotApplied(Overloaded { bound: InflightLimitKind::Locks })) => Abort::Conflict,
             Err(RequestError::NotApplied(Overloaded { bound: InflightLimitKind::Commits })) => Abort::Busy,
             Err(_) if self.ctx.with_cluster_map(|map| map.is_past_shard(shard)) => Abort::Busy,
@@ -259,7 +262,7 @@ impl RequestRouter {
                 self.avoid(shard);
                 Abort::NeedsCoordinator
             }
-            Ok(_) | Err(_) => Abort::NeedsCoordinator,
+            Err(_) => Abort::NeedsCoordinator,
         })
     }
 

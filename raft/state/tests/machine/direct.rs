@@ -87,7 +87,17 @@ impl Cluster {
             let agrees = shares.by_shard[&shard].agrees_by(&result);
             assert!(outcome.changes.events.is_empty() || agrees && shard == home, "{:?}", outcome.changes);
             if !agrees {
-                return (Some(result).filter(|it| shares.is_ended_by(it)), None);
+                let Some(refusal) = shares.refusal_by(shard, result) else { return (None, None) };
+                // The node revokes them after it has dropped the parts, which unlocks their slots.
+                if !refusal.keys_to_revoke.is_empty() {
+                    for shard in SHARDS {
+                        self.log(shard, finish(id.sequence, false));
+                    }
+                }
+                for key in &refusal.keys_to_revoke {
+                    self.log(owner_of(key.as_bytes()), LogCommand::Write(WriteRequest::lease_revocation(key)));
+                }
+                return (Some(refusal.result), None);
             }
             results.insert(shard, (result, reply.applied, reply.log_time));
             last = Some(outcome);
@@ -158,9 +168,6 @@ fn a_transaction_revokes_the_miss_lease_of_a_key_that_it_would_have_updated_on_e
             for shard in SHARDS {
                 trial.log(shard, finish(1, decided.is_some()));
             }
-            for key in shares.keys_to_update().iter().filter(|_| decided.is_none()) {
-                trial.log(owner_of(key.as_bytes()), LogCommand::Write(WriteRequest::lease_revocation(key)));
-            }
             result.map(|result| (without_revisions(result), trial.commit(lease)))
         });
         let LogCommandResult::Write(expected) = log(&mut one, LogCommand::Write(request.clone())) else { panic!() };
@@ -186,6 +193,7 @@ fn a_transaction_revokes_the_miss_lease_of_a_key_that_it_would_have_updated_on_e
     assert!(fails(&only_exists, &[put("c")]));
     assert!(fails(&[on("a", Predicate::ValueIs(value()))], &[]));
     assert!(fails(&[on("b", Predicate::ValueIs(value())), exists.clone()], &[]));
+    assert!(fails(&[exists.clone(), on("b", Predicate::ValueIs(value()))], &[]));
     assert!(is_revoked(&[on("a", Predicate::Absent)], &[put("b")], &both, latest), "the branches are swapped");
     assert!(!is_revoked(&only_exists, &both, &[], ReleaseVersion::V0_5));
     assert!(!fails(&only_exists, &[KeyCommand::Get(key("list"))]), "an aborted transaction has no effect");

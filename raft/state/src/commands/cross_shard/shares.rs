@@ -31,6 +31,16 @@ pub struct Shares<'a> {
 /// The result of a share, with its shard's revision and time after it.
 pub type ShareResult = (WriteResult, Revision, LogTime);
 
+/// How a request ends if the condition of one of its shares has failed. It changes no key.
+#[derive(Debug)]
+pub struct Refusal {
+    pub result: WriteResult,
+    /// The keys that the request would have updated, and that may be missing. Their miss leases are still to be revoked.
+    pub keys_to_revoke: BTreeSet<Key>,
+    /// Whether the share has missed a key to update, and so might have agreed after a lease's holder had stored it.
+    pub has_missed_key: bool,
+}
+
 impl<'a> Shares<'a> {
     /// `None`: the request needs the coordinator, only reads, or has one shard.
     pub fn of(request: &'a WriteRequest, owner_of: impl Fn(&[u8]) -> ShardId) -> Option<Self> {
@@ -61,11 +71,14 @@ impl<'a> Shares<'a> {
             shares.share_of(owner_of(key.as_bytes())).commands.push(KeyCommand::Delete(key.clone()));
         }
         let count = u32::try_from(shares.by_shard.len()).ok().filter(|count| 1 < *count)?;
-        for share in shares.by_shard.values_mut() {
+        let keys_to_update = shares.keys_to_update();
+        for (shard, share) in &mut shares.by_shard {
             match &mut share.mode {
                 Atomicity::Single => return None,
                 Atomicity::Transaction { otherwise, read_bytes_max } => {
-                    otherwise.clear();
+                    // A share that disagrees is undone, so these only tell whether the keys exist, whatever their types.
+                    let own_keys = keys_to_update.iter().filter(|key| owner_of(key.as_bytes()) == *shard);
+                    *otherwise = own_keys.cloned().map(KeyCommand::Delete).collect();
                     *read_bytes_max /= count;
                 }
                 Atomicity::Batch(options) => options.output_bytes_max /= count,
@@ -84,14 +97,30 @@ impl<'a> Shares<'a> {
         })
     }
 
-    /// Whether the result of a share that disagrees is that of the whole request, which then changes no key.
-    pub fn is_ended_by(&self, result: &WriteResult) -> bool {
-        match (result, &self.request.mode) {
-            (WriteResult::ConditionFailed { .. }, _) => true,
-            (WriteResult::Executed { succeeded: false, .. }, Atomicity::Transaction { otherwise, .. }) => {
-                otherwise.is_empty()
+    /// Returns how the request ends, given the result of a share that disagrees. `None`: the coordinator must run it.
+    pub fn refusal_by(&self, shard: ShardId, result: WriteResult) -> Option<Refusal> {
+        match (&result, &self.by_shard[&shard].mode) {
+            (WriteResult::ConditionFailed { .. }, _) => {
+                Some(Refusal { result, keys_to_revoke: BTreeSet::new(), has_missed_key: false })
             }
-            _ => self.only_call().is_some() && result.call_replies().eq([&RedisReply::Integer(0)]),
+            (WriteResult::Executed { succeeded: false, results, .. }, Atomicity::Transaction { otherwise, .. }) => {
+                let (mut keys_to_revoke, mut has_missed_key) = (self.keys_to_update(), false);
+                for (key, result) in otherwise.iter().filter_map(KeyCommand::key).zip(results) {
+                    if *result == (KeyCommandResult::Deleted { existed: true }) {
+                        keys_to_revoke.remove(key);
+                    } else {
+                        has_missed_key = true;
+                    }
+                }
+                let result = WriteResult::Executed { succeeded: false, changed: false, results: Default::default() };
+                let has_one_branch = self.request.all_commands().count() == self.request.commands.len();
+                has_one_branch.then_some(Refusal { result, keys_to_revoke, has_missed_key })
+            }
+            _ if self.only_call().is_some() && result.call_replies().eq([&RedisReply::Integer(0)]) => {
+                let keys_to_revoke = self.keys_to_update();
+                Some(Refusal { result, has_missed_key: !keys_to_revoke.is_empty(), keys_to_revoke })
+            }
+            _ => None,
         }
     }
 
@@ -99,9 +128,8 @@ impl<'a> Shares<'a> {
         self.request.calls().next().filter(|_| (self.request.commands.len(), self.request.conditions.len()) == (1, 0))
     }
 
-    /// Returns the keys that the request updates only if they exist. It fails if one is missing, and must then revoke
-    /// that key's miss lease, which no share does: one that disagrees is undone.
-    pub fn keys_to_update(&self) -> BTreeSet<Key> {
+    /// Returns the keys that the request updates only if they exist.
+    fn keys_to_update(&self) -> BTreeSet<Key> {
         let mut keys: BTreeSet<_> = self.request.keys_left_alone(false).cloned().collect();
         keys.extend(self.only_call().into_iter().filter(|call| is_msetex_xx(call)).flat_map(RedisCall::stored_keys));
         keys
