@@ -140,10 +140,9 @@ fn a_transaction_that_leaves_a_key_alone_revokes_its_miss_lease_without_the_coor
         let run = async |conditions, then, otherwise| {
             let request = WriteRequest::transaction(conditions, then, otherwise, 1 << 20);
             let outcome = hosts[0].node.inner.router.commit_directly(&request, Instant::now() + PATIENCE).await;
-            match outcome.expect("it needs no coordinator").expect("it runs").body {
-                WriteResult::Executed { succeeded, results, .. } => (succeeded, results.len()),
-                result => panic!("{result:?}"),
-            }
+            let result = outcome.expect("it needs no coordinator").expect("it runs").body;
+            let WriteResult::Executed { succeeded, results, .. } = result else { panic!("{result:?}") };
+            (succeeded, results.len())
         };
         call(&hosts[0], &["SET", a, "old"]).await.expect("it is stored");
         assert_eq!([gets_lease().await, gets_lease().await], [true, false]);
