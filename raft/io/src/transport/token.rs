@@ -196,7 +196,8 @@ impl HandshakeTranscript {
         let used = self.0.iter().position(|(keyed, _)| mac_with_nonce(keyed, nonce, end).verify_slice(mac).is_ok());
         used.map(|used| self.0.swap(0, used)).ok_or_else(|| {
             let text = "the tokens of these two nodes differ, or one of them has none; start all \
-                        nodes of the cluster with the same --token-file";
+                        nodes of the cluster with the same --token-file; if STEADFAST_TOKEN_FILE is set, it overrides \
+                        the settings file";
             ConnectionRefusal::new(ConnectionRefusalCode::Token, text)
         })
     }

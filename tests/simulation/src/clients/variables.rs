@@ -104,9 +104,7 @@ impl Variables {
         if let Some(key) = path.strip_prefix("/v1/kv/").filter(|_| !query.contains("consistency=stale")) {
             let stored = response.get("etag").as_int().filter(|_| is_done);
             self.stored_revisions.extend(stored.map(|revision| (db, key.to_owned(), revision)));
-            // The model learns no revision from an error for a key's type, so it could not judge a write that names one.
-            let lease = response.get("steadfast-lease").as_int().filter(|_| *response.get("status") != Value::Int(409));
-            self.set_number(format!("{db} revision({key})"), stored.or(lease));
+            self.set_number(format!("{db} revision({key})"), stored.or(response.get("steadfast-lease").as_int()));
         } else if !is_done || method != "POST" {
         } else if path == "/v1/backup/changes" {
             stream_mark(response.get("body").bytes())

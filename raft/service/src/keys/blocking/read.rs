@@ -23,7 +23,8 @@ use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{
-    ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, Redirect, RequestError, RequestRefusal, ShardResponse,
+    ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, Redirect, ReportedValue, RequestError,
+    RequestRefusal, ShardResponse,
 };
 use steadfast_raft::replica::waits::KeyWaitRegistration;
 use steadfast_state::commands::CommandSpec;
@@ -277,7 +278,8 @@ impl FillPolicy {
 
     /// Returns how long a value has been stale. The last part of its TTL is its stale period.
     fn staleness(&self, found: &FoundKey) -> Option<Duration> {
-        let TtlMs(left_ms) = found.expires_in?;
+        // A collection is answered with an error, for which nobody should wait or fetch a value.
+        let TtlMs(left_ms) = found.expires_in.filter(|_| matches!(found.content, ReportedValue::Value(_)))?;
         let longest = self.stale_while_revalidate.max(self.stale_if_error);
         longest.checked_sub(Duration::from_millis(left_ms)).filter(|_| !longest.is_zero())
     }

@@ -31,7 +31,9 @@ mod tests {
 
     use bytes::Bytes;
     use futures_util::future::join_all;
-    use steadfast_codec::types::{Key, TtlMs, Value};
+    use steadfast_codec::types::{Database, Key, TtlMs, Value};
+    use steadfast_raft::node::api::ReadConsistency;
+    use steadfast_state::commands::CommandSpec;
     use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
     use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
     use tokio::sync::watch;
@@ -118,6 +120,27 @@ mod tests {
                 assert!(request_lease(&node, name, [0, 100]).await.lease.is_some());
                 assert!(began.elapsed() < wait_s_max * SECOND, "{name}: {:?}", began.elapsed());
             }
+        });
+    }
+
+    #[test]
+    fn a_collection_that_expires_soon_is_reported_at_once_and_without_a_lease() {
+        with_node(1, async |node| {
+            for [name, argument] in [["RPUSH", "item"], ["EXPIRE", "60"]] {
+                let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
+                let args = vec!["list".into(), argument.into()];
+                let mut calls =
+                    vec![node.commands().validate_call(Database::default(), operation, args).expect("valid")];
+                let ran = node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + SECOND);
+                ran.await.expect("it is alone");
+            }
+            let began = Instant::now();
+            for _ in 0..2 {
+                let FillRead { read, lease, stale } = request_lease(&node, "list", [0, 100]).await;
+                assert!(read.body.is_some_and(|found| found.expires_in.is_some()));
+                assert_eq!((lease, stale), (None, None));
+            }
+            assert!(began.elapsed() < SECOND);
         });
     }
 
