@@ -92,8 +92,9 @@ func lockRenewal(s setup) {
 	defer release()
 	time.Sleep(option.KeyValidity + option.KeyValidity/4)
 	_, _, err := rival.TryWithContext(ctx, s.key("lock"))
-	ExpectError(err, rueidislock.ErrNotLocked)
+	// This comes first, so that a failure tells a holder that has given up from two holders.
 	OK(held.Err())
+	ExpectError(err, rueidislock.ErrNotLocked)
 	// It writes three keys once a second, and may have to send its scripts' text.
 	if sent := commands.Load(); sent > 30 {
 		panic(fmt.Sprintf("the holder sent %d commands", sent))
