@@ -9,7 +9,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, future, stream};
 use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use steadfast_codec::limits;
@@ -50,6 +50,24 @@ impl RaftLogStore {
         pieces.try_flatten()
     }
 
+    /// Reads `range`, or its front up to the end of the log, and fails if an entry is missing. openraft would count that
+    /// entry as applied, and its worker can outlive a stopped replica, whose log may be erased.
+    fn read_without_gaps(&self, range: Range<u64>) -> impl Stream<Item = io::Result<RaftEntry>> + use<> {
+        let (log, mut next) = (self.log.clone(), range.start);
+        let entries_then_end = self.read_in_pieces(range.clone()).map(Some).chain(stream::iter([None]));
+        entries_then_end.filter_map(move |item| {
+            future::ready(match item {
+                Some(Ok(entry)) if entry.log_id.index == next => {
+                    next += 1;
+                    Some(Ok(entry))
+                }
+                Some(Err(error)) => Some(Err(error)),
+                None if range.end <= next || log.state().last.is_some_and(|last| last.index + 1 == next) => None,
+                Some(Ok(_)) | None => Some(Err(left_the_log(next))),
+            })
+        })
+    }
+
     /// Gives committed entries the commands that [`RaftLogReader::entries_stream`] left in the log.
     pub(super) fn with_commands<S>(&self, entries: S) -> impl Stream<Item = S::Item>
     where
@@ -66,8 +84,7 @@ impl RaftLogStore {
                     piece = self.log.entries(position.index..end, READ_BYTES_MAX).await?.into_iter();
                     whole = piece.find(is_wanted);
                 }
-                let missing = || io::Error::other(format!("entry {position} left the log before it was applied"));
-                entry = to_raft_entry(whole.ok_or_else(missing)?)?;
+                entry = to_raft_entry(whole.ok_or_else(|| left_the_log(position.index))?)?;
             }
             Ok(Some(((entry, responder), (entries, piece))))
         })
@@ -81,7 +98,7 @@ impl RaftLogReader<OpenraftTypeConfig> for RaftLogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.read_in_pieces(to_index_range(&range)).map_ok(|mut entry| {
+        self.read_without_gaps(to_index_range(&range)).map_ok(|mut entry| {
             if let EntryPayload::Normal(commands) = &mut entry.payload {
                 *commands = LEFT_IN_LOG;
             }
@@ -164,6 +181,10 @@ impl RaftLogStorage<OpenraftTypeConfig> for RaftLogStore {
     async fn purge(&mut self, upto: RaftLogId) -> io::Result<()> {
         Ok(self.log.purge(to_log_position(&upto)).await?)
     }
+}
+
+fn left_the_log(index: u64) -> io::Error {
+    io::Error::other(format!("entry {index} left the log before it was applied"))
 }
 
 fn to_index_range(range: &impl RangeBounds<u64>) -> Range<u64> {

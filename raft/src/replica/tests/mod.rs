@@ -116,6 +116,23 @@ fn entries_after_a_log_gap_are_not_sent() {
     });
 }
 
+#[test]
+fn entries_that_left_the_log_do_not_count_as_applied() {
+    steadfast_sim::simulate(8, async {
+        let (_writer, log, _machine) = SimStoreBuilder.build().await.expect("it is new");
+        let mut reader = log.clone();
+        let mut count =
+            async |range| reader.entries_stream(range).await.try_collect::<Vec<_>>().await.map(|it| it.len());
+        assert!(count(0..9).await.is_err(), "an erased log is empty");
+        let at = |index| LogPosition { index, ..LogPosition::default() };
+        let entries = (0..9).map(|i| LogEntry { position: at(i), payload: WalEntryPayload::Blank });
+        log.log.append(entries.collect(), Box::new(|| ())).await.expect("the log is open");
+        log.log.purge(at(3)).await.expect("the log is open");
+        assert_eq!(count(4..9).await.ok(), Some(5));
+        assert!(count(3..9).await.is_err(), "entry 3 would be skipped");
+    });
+}
+
 #[tokio::test(start_paused = true)]
 async fn entries_that_wait_to_be_applied_hold_no_commands() {
     run_simulated(async {
