@@ -23,7 +23,7 @@ Fills a cluster in steps, measuring resource use and performance after each.
 Examples:
   steadfast bench grow
   steadfast bench grow --keys 30,000,000 --step 10,000,000 --pipelined
-  steadfast bench grow --with steadfast:shards=1 --value-size 256
+  steadfast bench grow --with steadfast:shards=6 --value-size 256
 
 Starts a temporary cluster, like `steadfast bench compare`. After each step, 64 clients write and
 read random keys. Writes then run at a fixed rate of half the measured throughput, to show the
@@ -57,7 +57,7 @@ pub(crate) struct BenchGrowFlags {
     #[arg(long)]
     pipelined: bool,
 
-    /// Cluster settings, such as steadfast:shards=1
+    /// Cluster settings, such as steadfast:shards=6
     #[arg(long, value_name = "SERVERS", default_value = "steadfast")]
     with: BenchServerSpec,
 

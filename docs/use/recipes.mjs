@@ -1,4 +1,4 @@
-// The recipes of docs/use/recipes.md. Start `steadfast dev --shards auto`, and run `node recipes.mjs`.
+// The recipes of docs/use/recipes.md. Start `steadfast dev`, and run `node recipes.mjs`.
 
 // The helper
 

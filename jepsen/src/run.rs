@@ -19,7 +19,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use steadfast_cli::api::cluster::{InitRequest, NodeView, REPLICAS_DEFAULT};
+use steadfast_cli::api::cluster::{InitRequest, NodeView, REPLICAS_DEFAULT, ShardCount};
 use steadfast_cli::client::Client;
 use steadfast_cli::client::token::Token;
 use steadfast_cli::launch::{ServerStartupWaitError, wait_until_ready};
@@ -530,7 +530,7 @@ async fn start_and_init_cluster(
     let client = Client::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
     let nodes = env.nodes.iter().take(count as usize);
     let nodes = nodes.map(|node| node.config.advertise_peer.to_string()).collect();
-    let request = InitRequest { nodes, shards, replicas: REPLICAS_DEFAULT };
+    let request = InitRequest { nodes, shards: ShardCount::Fixed(shards), replicas: REPLICAS_DEFAULT };
     let servers: Vec<_> = env.nodes.iter().map(|node| &node.server).collect();
     match wait_until_ready(&servers, STARTUP_TIMEOUT, async || client.init(&request).await).await {
         Ok(_) => {}

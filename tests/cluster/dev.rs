@@ -41,6 +41,9 @@ fn move_ports(text: &str, from: u16, to: u16) -> String {
         .collect()
 }
 
+/// For tests whose requests should cross shards, or in which every node should lead one.
+pub(crate) const SIX_SHARDS: &[&str] = &["--shards", "6"];
+
 /// A dev process, with its temporary directory and its output.
 pub(crate) struct DevProcess {
     child: Child,
@@ -56,24 +59,24 @@ impl DevProcess {
         Self::start_with(acquire_shared_permit(), flags, Stdio::null(), &[])
     }
 
-    /// The same for tests that count on their leaders: a machine that stalls causes no election.
+    /// The same with six shards, for tests that count on their leaders: a machine that stalls causes no election.
     pub(crate) fn start_steady() -> Self {
         Self::start_steady_with_env(&[])
     }
 
     /// The same with further settings.
     pub(crate) fn start_steady_with_env(env: &[(&str, &str)]) -> Self {
-        Self::start_steady_with(acquire_shared_permit(), &[], env)
+        Self::start_steady_with(acquire_shared_permit(), SIX_SHARDS, env)
     }
 
-    /// The same with flags.
+    /// The same with these flags in place of the six shards.
     pub(crate) fn start_steady_with_flags(flags: &[&str]) -> Self {
         Self::start_steady_with(acquire_shared_permit(), flags, &[])
     }
 
-    /// The same for tests that measure latency, which other clusters' syncs would add to.
+    /// Starts six steady shards for tests that measure latency, which other clusters' syncs would add to.
     pub(crate) fn start_alone() -> Self {
-        Self::start_steady_with(acquire_exclusive_permit(), &[], &[])
+        Self::start_steady_with(acquire_exclusive_permit(), SIX_SHARDS, &[])
     }
 
     fn start_steady_with(permit: ClusterRunPermit, flags: &[&str], env: &[(&str, &str)]) -> Self {
@@ -157,6 +160,12 @@ impl DevProcess {
         TestHttpClient::new(SocketAddr::from((Ipv4Addr::LOCALHOST, self.base_port + node)))
     }
 
+    /// Returns whether the shards are automatic, and how many hold keys.
+    fn shards(&self) -> (bool, usize) {
+        let view = self.client(1).send("GET", "/v1/cluster", &[], b"").expect("an answer").json();
+        (view["auto_shards"] == true, view["slots"].as_array().expect("a list").len())
+    }
+
     pub(crate) fn send_signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("it is a child of ours");
     }
@@ -211,6 +220,7 @@ fn check_clean_exit_on(signal: Signal) {
     let took = dev.started.elapsed();
     println!("up after {took:?}");
     assert!(took < UP_MAX, "{took:?}");
+    assert_eq!(dev.shards(), (true, 1));
     let put = dev.client(1).send("PUT", "/v1/kv/k", &[], b"v").expect("an answer");
     assert_eq!(put.status, 201, "{}", put.text());
     let get = dev.client(3).send("GET", "/v1/kv/k", &[], b"").expect("an answer");
@@ -343,7 +353,7 @@ fn dev_resumes_from_a_given_data_directory() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let data = home.path().join("kept");
     let data_flag = ["--data", data.to_str().expect("text")];
-    let mut dev = DevProcess::start(&data_flag);
+    let mut dev = DevProcess::start(&[&data_flag, SIX_SHARDS].concat());
     let pids = dev.wait_until_up();
     let put = dev.client(2).send("PUT", "/v1/kv/k", &[], b"kept").expect("an answer");
     assert_eq!(put.status, 201, "{}", put.text());
@@ -362,6 +372,7 @@ fn dev_resumes_from_a_given_data_directory() {
     assert!(dev.output().0.contains("resumed in"), "{}", dev.output().0);
     let get = dev.client(1).send("GET", "/v1/kv/k", &[], b"").expect("an answer");
     assert_eq!(get.body, b"kept");
+    assert_eq!(dev.shards(), (false, 6), "the default is only for a new cluster");
     dev.send_signal(Signal::TERM);
     assert!(dev.wait_for_exit().success());
     dev.assert_cleaned_up(&pids);
@@ -480,7 +491,7 @@ fn console_buttons_fail_any_node_but_the_last_and_always_get_an_answer() {
 fn dev_handles_key_presses_and_restores_the_terminal() {
     let mut terminal = PseudoTerminal::new();
     let before = tcgetattr(&terminal.program).expect("a terminal").local_modes;
-    let mut dev = DevProcess::start_with(acquire_shared_permit(), &[], terminal.stdin(), &[]);
+    let mut dev = DevProcess::start_with(acquire_shared_permit(), SIX_SHARDS, terminal.stdin(), &[]);
     let pids = dev.wait_until_up();
     dev.wait_for_output("?  help", 0);
     assert!(terminal.is_raw_mode());

@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use rustix::process::{Pid, Signal, kill_process};
 use steadfast_testkit::resp::{RespReader, RespValue};
 
-use super::dev::DevProcess;
+use super::dev::{DevProcess, SIX_SHARDS};
 use super::eventually;
 use super::harness::ProcessCluster;
 use super::http::TestHttpClient;
@@ -161,7 +161,7 @@ fn open_and_unread_transactions_stay_within_memory_limit() {
 
 #[test]
 fn redis_clients_are_served_at_any_node() {
-    let mut dev = DevProcess::start(&[]);
+    let mut dev = DevProcess::start(SIX_SHARDS);
     let pids = dev.wait_until_up();
     let [mut first, mut second] = [1, 2].map(|node| RedisTextClient::connect(dev.base_port + 200 + node));
     assert_eq!(first.run_command("SET session data EX 100"), "OK");
@@ -275,7 +275,7 @@ const JOBS: usize = 300;
 
 #[test]
 fn redis_job_queue_delivers_each_job_once_though_the_leader_dies() {
-    let mut dev = DevProcess::start(&[]);
+    let mut dev = DevProcess::start(SIX_SHARDS);
     let pids = dev.wait_until_up();
     let leader = leader_of_key(dev.base_port, "jobs");
     let ports: Vec<u16> = (1..=3).filter(|it| *it != leader).map(|it| dev.base_port + 200 + it).collect();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::dev::DevProcess;
+use super::dev::{DevProcess, SIX_SHARDS};
 use super::redis::RedisTextClient;
 
 fn connect_redis(dev: &DevProcess, node: u16) -> RedisTextClient {
@@ -52,7 +52,7 @@ fn a_long_write_does_not_hold_up_other_shards() {
 #[test]
 #[ignore = "slow"]
 fn fcall_at_a_resumed_node_runs_the_latest_function_library() {
-    let mut dev = DevProcess::start(&[]);
+    let mut dev = DevProcess::start(SIX_SHARDS);
     let paused = Pid::from_raw(dev.wait_until_up()[2].cast_signed()).expect("a process");
     let (mut loader, mut caller) = (connect_redis(&dev, 1), connect_redis(&dev, 3));
     let mut load = |version: u32| {

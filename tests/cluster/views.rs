@@ -235,6 +235,8 @@ fn bootstrap_with_a_node_down_fails_and_changes_nothing() {
     cluster.nodes[2].start();
     eventually("it lives", || cluster.nodes[2].responds_ok("/livez").then_some(()));
     run_cli_ok(&cluster, &init);
+    let view = cluster.cluster_view(0).expect("it answers");
+    assert!(view["auto_shards"] == true && view["slots"].as_array().is_some_and(|it| it.len() == 1), "{view}");
 }
 
 #[test]

@@ -70,7 +70,7 @@ class Site(contextlib.ExitStack):
     def bootstrap(self) -> None:
         for zone in self.zones:
             self.publish(self.boot(zone, self.program))
-        self.cli("--timeout=30s", "cluster", "init", "--shards=auto", *(f"--node={it.endpoint('peer')}" for it in self.machines))
+        self.cli("--timeout=30s", "cluster", "init", *(f"--node={it.endpoint('peer')}" for it in self.machines))
         self.await_healthy()
         self.start_balancer()
 

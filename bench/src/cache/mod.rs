@@ -42,8 +42,8 @@ Examples:
   steadfast bench cache --trace requests.csv --with steadfast:nodes=1 --with memcached
 
 The servers run one after another, in a temporary directory. --with names them as in
-`steadfast bench compare`, but steadfast has automatic shards. Its peers get three quarters of
-the limit for their data, and persist nothing.
+`steadfast bench compare`. The peers get three quarters of the limit for their data, and persist
+nothing.
 
 A miss is followed by a write, and the second half of the requests is counted. The shapes are those
 that Twitter published for its caches, at github.com/twitter/cache-trace. A trace has the form of
@@ -129,7 +129,7 @@ fn parse_limit(text: &str) -> Result<u64, String> {
 fn parse_cache_server(text: &str) -> Result<BenchServerSpec, String> {
     let (name, settings) = text.split_once(':').unwrap_or((text, ""));
     let spec: BenchServerSpec = match name {
-        "steadfast" => format!("steadfast:shards=auto,{settings}").parse()?,
+        "steadfast" => format!("steadfast:{settings}").parse()?,
         "valkey" | "redis" => BenchServerSpec { kind: BenchedSystemKind::RedisStandalone, ..text.parse()? },
         "memcached" => text.parse()?,
         _ => return Err("it must be steadfast, valkey, redis or memcached".to_owned()),

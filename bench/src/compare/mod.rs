@@ -41,7 +41,7 @@ Examples:
 
 Servers run on free loopback ports in a temporary directory, and stop afterwards. A three-node
 steadfast cluster always runs first, with default settings, and its clients know only the first node.
-Name it to change that: shards (a number, or auto), nodes (1, or 3 to 9), binary, tls (true), eviction
+Name it to change that: shards (a fixed number), nodes (1, or 3 to 9), binary, tls (true), eviction
 (a policy), one_address (false: clients ask each key's leader), or any settings file key of
 `steadfast start`, such as steadfast:shards=3,threads=2.
 

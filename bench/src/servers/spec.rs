@@ -56,7 +56,7 @@ impl FromStr for BenchServerSpec {
             name: text.to_owned(),
             kind,
             binary: None,
-            shards: Some(6),
+            shards: None,
             nodes: 3,
             tls: false,
             has_one_address: kind == BenchedSystemKind::Steadfast,
@@ -117,6 +117,7 @@ mod tests {
         let spec: BenchServerSpec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB,threads=2".parse().expect("good");
         assert_eq!((spec.shards, spec.nodes), (Some(48), 1));
         assert_eq!(spec.settings, ["segment_bytes = \"16MiB\"\n", "threads = 2\n"]);
+        assert_eq!("steadfast".parse::<BenchServerSpec>().expect("good").shards, None, "as in a new cluster");
         let redis: BenchServerSpec = "redis:binary=/opt/redis".parse().expect("good");
         assert_eq!(redis.with_standalone_redis_variant().len(), 2);
         for bad in ["", "mysql", "etcd:shards=1", "steadfast:shards=0", "steadfast:nodes=2", "steadfast:x"] {

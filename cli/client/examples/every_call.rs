@@ -12,7 +12,7 @@ use std::time::Duration;
 use steadfast_client::api::backup::StoredBackup;
 use steadfast_client::api::bulk::ImportPart;
 use steadfast_client::api::cache::Rank;
-use steadfast_client::api::cluster::InitRequest;
+use steadfast_client::api::cluster::{InitRequest, ShardCount};
 use steadfast_client::api::command::Word;
 use steadfast_client::api::jobs::{JobKind, JobReportRequest};
 use steadfast_client::api::library::LibraryRequest;
@@ -153,10 +153,9 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     println!("{} nodes", client.nodes().await?.nodes.len());
     println!("{} shards", client.shards(endpoint).await?.shards.len());
 
-    // The same arguments as at bootstrap, so this is a no-op. One of the shards is the meta shard.
+    // The same nodes as at bootstrap, so this is a no-op.
     let nodes: Vec<_> = view.nodes.iter().map(|node| node.peer.clone()).collect();
-    let shards = u32::try_from(view.shards.len() - 1).expect("a few");
-    let founded = client.init(&InitRequest { nodes, shards, replicas: 3 }).await?.founded;
+    let founded = client.init(&InitRequest { nodes, shards: ShardCount::Auto, replicas: 3 }).await?.founded;
     println!("bootstrapped just now: {founded}");
 
     // The eviction policy. By default nothing is evicted.

@@ -8,11 +8,14 @@ use tokio::time::{Instant, sleep};
 use super::{ApiRequest, Client, ClientError};
 use crate::api::cache::{CacheView, CacheViewWithShards, Rank, TopKeys};
 use crate::api::cluster::{
-    ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardHash, ShardsView, SnapshotAnswer, TransferAnswer,
-    TransferRequest, Version, Warning,
+    ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardCount, ShardHash, ShardsView, SnapshotAnswer,
+    TransferAnswer, TransferRequest, Version, Warning,
 };
+use crate::api::membership::Kind;
 use crate::api::problem::code;
 use crate::api::routing::Routing;
+use crate::exit::Exit;
+use crate::membership::Change;
 
 /// The bootstrap timeout: the longest that the server allows.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,6 +29,33 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 impl Client {
     /// Bootstraps a cluster, or resumes an earlier attempt.
     pub async fn init(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
+        match self.send_init(request).await {
+            Err(ClientError::Problem { problem, .. })
+                if problem.code == code::BAD_JSON && request.shards == ShardCount::Auto =>
+            {
+                self.init_auto_shards_in_two_steps(request).await
+            }
+            answer => answer,
+        }
+    }
+
+    /// A node of 0.6 takes only a number of shards. Without one, it would make six fixed shards.
+    async fn init_auto_shards_in_two_steps(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
+        let init =
+            async |count| self.send_init(&InitRequest { shards: ShardCount::Fixed(count), ..request.clone() }).await;
+        let answer = match init(1).await {
+            // The cluster may exist with that default, and then stays as it is.
+            Err(refusal) if refusal.exit() == Exit::Refused => return init(6).await.or(Err(refusal)),
+            answer => answer?,
+        };
+        // A repeated call finishes an interrupted one, but must not undo an operator's later choice.
+        if answer.founded || self.operations().await?.iter().all(|it| it.kind != Kind::FixedShards) {
+            self.begin(&Change::Sharding { auto: true }, None, None).await?;
+        }
+        Ok(answer)
+    }
+
+    async fn send_init(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
         let call = || ApiRequest::post_json("/v1/cluster/init".to_owned(), request).with_default_timeout(INIT_TIMEOUT);
         let deadline = self.deadline(&call());
         loop {

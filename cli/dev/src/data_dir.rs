@@ -6,8 +6,8 @@ use std::{fs, io};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use steadfast_cli::command::cluster::bootstrap::ShardCount;
 use steadfast_cli::launch::ScratchDir;
+use steadfast_client::api::cluster::ShardCount;
 use steadfast_client::curl::quoted;
 
 use super::flags::DevFlags;

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use steadfast_cli::command::cluster::bootstrap::ShardCount;
+use steadfast_client::api::cluster::ShardCount;
 
 pub const HELP: &str = "\
 Runs a local cluster in the foreground, for development.
 
 Examples:
-  steadfast dev --shards auto
+  steadfast dev
   steadfast dev --data ./cluster            keep the data across runs
   steadfast dev --nodes 5 --shards 12
   steadfast dev --nodes 1                   one node: starts fastest, for tests
@@ -31,8 +31,8 @@ pub struct DevFlags {
     #[arg(long, value_name = "COUNT", value_parser = parse_node_count)]
     pub(super) nodes: Option<u16>,
 
-    /// `auto` for one data shard that splits as needed, which is fastest, or a number [default: 6]
-    #[arg(long, value_name = "auto|COUNT", value_parser = parse_shard_count)]
+    /// A fixed number of data shards [default: one that splits as needed, which is fastest]
+    #[arg(long, value_name = "COUNT", value_parser = parse_shard_count)]
     pub(super) shards: Option<ShardCount>,
 
     /// Data directory, created if needed [default: a temporary one]
@@ -51,7 +51,7 @@ pub struct DevFlags {
 }
 
 fn parse_shard_count(text: &str) -> Result<ShardCount, &'static str> {
-    text.parse().ok().filter(|count| *count != ShardCount::Fixed(0)).ok_or("give `auto`, or a number from 1")
+    text.parse().ok().filter(|count| *count != ShardCount::Fixed(0)).ok_or("give a number from 1, or `auto`")
 }
 
 fn parse_node_count(text: &str) -> Result<u16, String> {

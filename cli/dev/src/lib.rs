@@ -68,7 +68,7 @@ async fn run_cluster(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Res
             return Ok(());
         }
     };
-    print_line(&startup::welcome_message(&nodes, &raised, &place, access, flags.shards.is_none()));
+    print_line(&startup::welcome_message(&nodes, &raised, &place, access));
     session::run_interactive(&mut nodes, &mut signals, client.no_color).await;
     if place.is_persistent() {
         session::stop_nodes(&mut nodes, &mut signals).await;

@@ -4,11 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use steadfast_cli::command::cluster::bootstrap::{DEFAULT_SHARDS_HINT, bootstrap};
 use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::{ServerProcess, ServerStartupWaitError, is_port_free, wait_until_ready};
-use steadfast_client::api::cluster::{ADVANCING_WORK, REPLICAS_DEFAULT};
+use steadfast_client::api::cluster::{ADVANCING_WORK, InitRequest, REPLICAS_DEFAULT};
 use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal};
 use steadfast_client::curl::quoted;
 use steadfast_client::tls::{CA_ENV, Tls};
@@ -144,8 +143,9 @@ pub(super) async fn start_cluster(
     }
     nodes.update_console_targets();
     wait_until(nodes, "all nodes respond", |report| report.silent.is_empty()).await?;
-    let peers: Vec<_> = nodes.nodes.iter().map(|node| node.peer.to_string()).collect();
-    let init = async || match bootstrap(&nodes.client, &peers, shape.shards, REPLICAS_DEFAULT).await {
+    let peers = nodes.nodes.iter().map(|node| node.peer.to_string()).collect();
+    let request = InitRequest { nodes: peers, shards: shape.shards, replicas: REPLICAS_DEFAULT };
+    let init = async || match nodes.client.init(&request).await {
         // All nodes responded earlier, so the machine is just overloaded.
         Err(error) if error.exit() == Exit::Unavailable => Err(error),
         answered => Ok(answered),
@@ -192,7 +192,6 @@ pub(super) fn welcome_message(
     raised: &DevClusterStartupReport,
     place: &DevDirectory,
     access: &DevCredentials,
-    has_default_shards: bool,
 ) -> String {
     let program = program_name();
     let path = place.path().display();
@@ -215,9 +214,6 @@ pub(super) fn welcome_message(
     let scheme = if access.certificates.is_some() { "https" } else { "http" };
     text += &format!("\n  console {scheme}://{}/ui/", nodes.console.address);
     text += &format!("\n  data    {path} ({kept})\n  logs    n1.log and so on, in that directory");
-    if has_default_shards && raised.is_new {
-        text += &format!("\n\n{DEFAULT_SHARDS_HINT}");
-    }
     text += "\n\nIn another terminal:\n";
     let endpoints: Vec<_> = nodes.nodes.iter().map(|node| node.endpoint.clone()).collect();
     if endpoints != ENDPOINTS_DEFAULT {

@@ -393,7 +393,6 @@ pub const BOOTS_KEPT_MAX: usize = 4_096;
 pub const NODES_MAX: usize = 100;
 /// Most shards of a cluster that hold keys: all but the meta shard.
 pub const SHARDS_MAX: u32 = 256;
-pub const SHARDS_DEFAULT: u32 = 6;
 /// Fewest replicas of a shard, where there are as many nodes: they survive the loss of one.
 pub const REPLICAS_MIN: u32 = 3;
 pub const REPLICAS_DEFAULT: u32 = 3;

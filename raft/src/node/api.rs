@@ -365,8 +365,9 @@ pub struct KeyListPage {
 pub struct BootstrapRequest {
     /// The nodes' peer addresses. The first becomes node 1, and so on.
     pub nodes: Vec<PeerAddress>,
-    /// How many shards hold the keys, from 1 to [`limits::SHARDS_MAX`].
-    pub shards: u32,
+    /// How many shards hold the keys, from 1 to [`limits::SHARDS_MAX`]. `None`: a new cluster's are automatic, and an
+    /// existing one may have any.
+    pub shards: Option<u32>,
     /// Replicas per shard: odd, at least [`limits::REPLICAS_MIN`]. A single node starts with one.
     pub replicas: u32,
 }

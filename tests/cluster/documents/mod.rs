@@ -14,9 +14,6 @@ mod hosts;
 mod metrics;
 mod transcript;
 
-/// How the README and the tutorial start their cluster.
-const DEV_FLAGS: &[&str] = &["--shards", "auto"];
-
 /// Returns the examples of each page that has one for which `is_wanted` holds. It fails if there is no such page.
 fn pages_with(is_wanted: impl Fn(&[Example]) -> bool) -> Vec<Vec<Example>> {
     let chosen = std::env::var("STEADFAST_TEST_PAGE").ok();
@@ -37,7 +34,7 @@ fn needs_redis_cli(page: &[Example]) -> bool {
 }
 
 fn run_commands(page: &[Example]) {
-    let mut dev = DevProcess::start_steady_with_flags(DEV_FLAGS);
+    let mut dev = DevProcess::start_steady_with_flags(&[]);
     dev.wait_until_up();
     let mut differences = Vec::new();
     for example in for_dev(page) {
@@ -88,7 +85,7 @@ fn run_program(dev: &DevProcess, language: Language, page: &[Example]) {
 #[ignore = "needs python3 and node"]
 fn programs_work_with_one_node_dead() {
     for page in pages_with(|page| page.iter().any(|example| matches!(example.kind, Kind::Program(_)))) {
-        let mut dev = DevProcess::start(DEV_FLAGS);
+        let mut dev = DevProcess::start(&[]);
         // The programs ask this node first.
         let first = Pid::from_raw(dev.wait_until_up()[0].cast_signed()).expect("no node is process 0");
         kill_process(first, Signal::KILL).expect("it runs");

@@ -1,6 +1,7 @@
 //! Cluster bootstrap and status.
 
 use std::fmt;
+use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,23 +12,46 @@ use serde::{Deserialize, Serialize};
 pub struct InitRequest {
     /// The nodes' peer addresses, `host:port`. The first becomes node 1, and so on.
     pub nodes: Vec<String>,
-    /// Number of data shards to begin with.
-    #[serde(default = "default_shard_count")]
-    pub shards: u32,
+    /// The data shards of a new cluster. `auto` also suits an existing cluster with fixed ones, which stays as it is.
+    #[serde(default)]
+    pub shards: ShardCount,
     /// Replicas per shard: odd, and at most the number of nodes. A single-node cluster has one
     /// until it grows to three nodes.
     #[serde(default = "default_replica_count")]
     pub replicas: u32,
 }
 
-/// Shards of a new cluster by default.
-pub const SHARDS_DEFAULT: u32 = 6;
+/// How many data shards a new cluster has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case", expecting = "shards must be \"auto\" or a number")]
+pub enum ShardCount {
+    /// One to begin with. The cluster then splits and merges them.
+    #[default]
+    Auto,
+    /// This many, until an operator splits or merges them.
+    #[serde(untagged)]
+    Fixed(u32),
+}
+
+impl FromStr for ShardCount {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "auto" { Ok(Self::Auto) } else { text.parse().map(Self::Fixed).or(Err("give a number, or `auto`")) }
+    }
+}
+
+impl fmt::Display for ShardCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Auto => f.write_str("auto"),
+            Self::Fixed(count) => count.fmt(f),
+        }
+    }
+}
+
 /// Replicas of each shard of a new cluster by default.
 pub const REPLICAS_DEFAULT: u32 = 3;
-
-fn default_shard_count() -> u32 {
-    SHARDS_DEFAULT
-}
 
 fn default_replica_count() -> u32 {
     REPLICAS_DEFAULT

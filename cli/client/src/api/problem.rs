@@ -20,6 +20,8 @@ pub mod code {
     pub const UNSAFE_CHANGE: &str = "unsafe-change";
     /// The cluster has changed since a membership change was planned.
     pub const PLAN_OUTDATED: &str = "plan-outdated";
+    /// The body is not the JSON that the route takes.
+    pub const BAD_JSON: &str = "bad-json";
     /// Bootstrap is incomplete; repeating the request resumes it.
     pub const INIT_UNFINISHED: &str = "init-unfinished";
     /// The codes for a snapshot that goes on after its request has timed out.

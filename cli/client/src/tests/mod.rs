@@ -18,6 +18,7 @@ use crate::exit::Exit;
 mod failover;
 mod fan_out;
 mod idempotency;
+mod init;
 mod lock;
 mod near;
 mod route;

@@ -56,7 +56,7 @@ fn with_two_clusters(settings: NodeTuning, test: impl AsyncFnOnce([ServedCluster
             for ((host, machine), settings) in machines.iter().zip([NodeTuning::default(), settings]) {
                 let io = machine.start_process(&network).await.unwrap();
                 let node = Node::start(NodeConfig { settings, ..machine.node_config() }, io).await.unwrap();
-                let request = BootstrapRequest { nodes: vec![peer_address(host)], shards: 1, replicas: 3 };
+                let request = BootstrapRequest { nodes: vec![peer_address(host)], shards: Some(1), replicas: 3 };
                 node.admin().init_cluster(request, deadline()).await.unwrap();
                 node.require(Feature::Handovers, deadline()).await.unwrap();
                 nodes.push(node);

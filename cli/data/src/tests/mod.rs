@@ -55,7 +55,7 @@ fn run_test_without_token(shards: u32, test: impl AsyncFnOnce(&HttpTestConnectio
         let machine = SimMachine::new("m1", SimDisk::new(7));
         let io = machine.start_process(&SimNetwork::new(7)).await.unwrap();
         let node = Node::start(machine.node_config(), io).await.unwrap();
-        let request = BootstrapRequest { nodes: vec![peer_address("m1")], shards, replicas: 3 };
+        let request = BootstrapRequest { nodes: vec![peer_address("m1")], shards: Some(shards), replicas: 3 };
         node.admin().init_cluster(request, deadline()).await.unwrap();
         HttpTestConnection::run_without_login(node.clone(), async |connection| test(connection, node).await).await;
     });

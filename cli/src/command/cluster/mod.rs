@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 
-use self::bootstrap::{DEFAULT_SHARDS_HINT, ShardCount, bootstrap};
 use self::survey::survey_cluster;
 use super::change::{AwaitedChangeFlags, wait_for_operation};
 use super::error::CliError;
 use super::stderr::print_stderr;
-use crate::api::cluster::{POLICIES, REPLICAS_DEFAULT, Warning};
+use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, ShardCount, Warning};
 use crate::api::health::{ClusterReport, survey_until_settled};
 use crate::api::membership::State;
 use crate::client::membership::Change;
@@ -15,7 +14,6 @@ use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
 
-pub mod bootstrap;
 pub mod survey;
 mod wait;
 
@@ -41,10 +39,10 @@ pub enum ClusterSubcommand {
         /// A node's peer address, HOST:PORT, as in its --advertise-peer; repeat for each node
         #[arg(long = "node", value_name = "PEER_HOST:PORT", required = true, num_args = 1..)]
         nodes: Vec<String>,
-        /// `auto` begins with one data shard, which is fastest, and splits it as data and nodes are added; a number
-        /// keeps that many [default: 6]
-        #[arg(long, value_name = "auto|COUNT")]
-        shards: Option<ShardCount>,
+        /// A fixed number of data shards. By default the cluster begins with one, which is fastest, and splits it as data
+        /// and nodes are added
+        #[arg(long, value_name = "COUNT", default_value_t, hide_default_value = true)]
+        shards: ShardCount,
         /// Replicas per shard: odd, and at most the number of nodes unless there is only one
         #[arg(long, value_name = "COUNT", default_value_t = REPLICAS_DEFAULT)]
         replicas: u32,
@@ -115,10 +113,7 @@ impl ClusterSubcommand {
         match self {
             Self::Init { nodes, shards, replicas, eviction: policy } => {
                 let count = nodes.len();
-                let answer = bootstrap(client, &nodes, shards.unwrap_or_default(), replicas).await?;
-                if shards.is_none() && answer.founded && !quiet {
-                    print_stderr(DEFAULT_SHARDS_HINT);
-                }
+                let answer = client.init(&InitRequest { nodes, shards, replicas }).await?;
                 if policy.is_some() {
                     get_or_set_eviction(client, policy, quiet).await?;
                 }
@@ -300,7 +295,6 @@ Bootstraps a cluster from running, uninitialised nodes.
 Examples:
   steadfast cluster init --node 127.0.0.1:7401 --node 127.0.0.1:7402 --node 127.0.0.1:7403
   steadfast cluster init --node a:7401 --node b:7401 --node c:7401 --endpoint http://a:7301
-  steadfast cluster init --node a:7401 --node b:7401 --node c:7401 --shards auto
   steadfast cluster init --node 127.0.0.1:7401        a single node, without redundancy
 
 List the peer address of every node; the first becomes node 1, and so on. The request goes to one

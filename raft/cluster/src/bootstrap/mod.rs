@@ -81,7 +81,7 @@ impl ClusterBootstrapper {
             let node = self.own_id_in_list(&nodes)?;
             let turn = self.lock_with_deadline(deadline).await?;
             self.check_node_has_no_fatal_error().map_err(|refused| BootstrapError::Unavailable(refused.text))?;
-            let shards = request.shards;
+            let shards = request.shards.unwrap_or(BootstrapClaim::AUTO_SHARDS);
             let cluster = ClusterId(runtime::task_rng().random());
             let asked = BootstrapClaim { cluster, node, nodes, shards, replicas };
             let claim = match self.ctx.directory.current_claim() {
@@ -117,7 +117,7 @@ impl ClusterBootstrapper {
         let map = table.cluster_map();
         let count = map.shards().len() - 1;
         let has_first_shards = map.shards().keys().all(|shard| shard.0 as usize <= count);
-        if has_first_shards && !map.has_auto_shards() && count != request.shards as usize {
+        if has_first_shards && !map.has_auto_shards() && request.shards.is_some_and(|it| it as usize != count) {
             return Err(conflict(format!("with {count} shards")));
         }
         for address in request.nodes.iter().filter(|it| map.nodes().values().all(|node| node.addresses.peer != it.0)) {
@@ -327,9 +327,11 @@ impl ClusterBootstrapper {
             let first = meta::InitialClusterMap {
                 cluster: claim.cluster,
                 nodes: claim.nodes.iter().map(addresses).collect(),
-                shards: placement::initial_placement(&nodes, claim.shards, claim.replicas as usize),
+                shards: placement::initial_placement(&nodes, claim.first_shard_count(), claim.replicas as usize),
             };
-            let written = self.router.change_map(MetaCommand::Bootstrap(first), deadline).await;
+            let command =
+                if claim.has_auto_shards() { MetaCommand::BootstrapWithAutoShards } else { MetaCommand::Bootstrap };
+            let written = self.router.change_map(command(first), deadline).await;
             written.map(|(_, changed)| changed).map_err(|error| error.to_string())
         })
     }
@@ -378,20 +380,22 @@ fn other_claimed_nodes(claim: &BootstrapClaim) -> impl Iterator<Item = &(NodeId,
     claim.nodes.iter().filter(|(node, _)| *node != claim.node)
 }
 
-/// Returns the claim `held` if it equals the claim `asked` apart from the cluster's id, and else a conflict.
+/// Returns the claim `held` if the claim `asked` describes it, whatever the cluster's id, and else a conflict.
+///
+/// A request without a number of shards suits any, so that repeating it leaves a cluster with fixed shards as it is.
 fn check_same_claim(held: BootstrapClaim, asked: BootstrapClaim) -> Result<BootstrapClaim, BootstrapError> {
-    let asked = BootstrapClaim { cluster: held.cluster, ..asked };
-    if held == asked {
+    let do_shards_suit = asked.has_auto_shards() || asked.shards == held.first_shard_count();
+    if do_shards_suit && held == (BootstrapClaim { cluster: held.cluster, shards: held.shards, ..asked }) {
         return Ok(held);
     }
+    let shards = if held.has_auto_shards() { "automatic".to_owned() } else { held.shards.to_string() };
     let listed: Vec<String> = held.nodes.iter().map(|(_, it)| it.to_string()).collect();
     Err(BootstrapError::Conflict(format!(
-        "this node is already {} of cluster {}, with {} shards, {} replicas of each and the nodes \
+        "this node is already {} of cluster {}, with {shards} shards, {} replicas of each and the nodes \
          {}; nothing was changed; to resume that bootstrap, use the same numbers and exactly these \
          nodes in this order",
         held.node,
         held.cluster,
-        held.shards,
         held.replicas,
         listed.join(" ")
     )))
@@ -423,7 +427,7 @@ fn assign_node_ids(addresses: &[PeerAddress]) -> Result<Vec<(NodeId, PeerAddress
 fn initial_replica_count(request: &BootstrapRequest) -> Result<u32, BootstrapError> {
     let BootstrapRequest { nodes, shards, replicas } = request;
     let bad = |why: String| Err(BootstrapError::BadRequest(format!("{why}; nothing was changed")));
-    if !(1..=limits::SHARDS_MAX).contains(shards) {
+    if let Some(shards) = shards.filter(|count| !(1..=limits::SHARDS_MAX).contains(count)) {
         let most = limits::SHARDS_MAX;
         return bad(format!("a cluster has 1 to {most} shards, but {shards} were requested"));
     }

@@ -34,7 +34,8 @@ pub struct BootstrapClaim {
     pub node: NodeId,
     /// All nodes of the cluster, by id.
     pub nodes: Vec<(NodeId, PeerAddress)>,
-    /// The number of shards besides the meta shard. 0: the cluster exists already, and the node joins it.
+    /// The number of shards besides the meta shard, or [`Self::AUTO_SHARDS`]. 0: the cluster exists already, and the
+    /// node joins it.
     pub shards: u32,
     pub replicas: u32,
 }
@@ -52,6 +53,18 @@ pub enum BootstrapClaimResponse {
 }
 
 impl BootstrapClaim {
+    /// In place of a number of shards: the cluster begins with one, and splits and merges them by itself.
+    pub const AUTO_SHARDS: u32 = u32::MAX;
+
+    pub fn has_auto_shards(&self) -> bool {
+        self.shards == Self::AUTO_SHARDS
+    }
+
+    /// Returns how many shards the cluster begins with, besides the meta shard.
+    pub fn first_shard_count(&self) -> u32 {
+        if self.has_auto_shards() { 1 } else { self.shards }
+    }
+
     /// Whether both claims add the same node to an existing cluster. The node list is current at the time of each
     /// claim, so it may differ.
     pub fn is_same_join(&self, other: &Self) -> bool {

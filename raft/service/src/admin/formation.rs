@@ -19,14 +19,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use steadfast_cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, SELF_FORMING_REQUESTER};
 use steadfast_codec::limits::{self, BOOTSTRAP_TIMEOUT};
 use steadfast_codec::types::{ClusterId, DirectoryId, NodeId};
 use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, IS_ABANDONED, JOIN};
 use steadfast_io::transport::hello::HandshakeInfo;
 use steadfast_raft::node::Formation;
 use steadfast_raft::node::api::{BootstrapError, BootstrapRequest};
-use steadfast_state::entry::membership::MembershipRequest;
 use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -60,13 +58,7 @@ impl AdminHandle<'_> {
             () = self.warn_of_waiting() => {}
         }
         self.inner.monitor.formation_wait.lock().take();
-        // This lasts for as long as an upgrade is held open.
-        let choose_shards = async {
-            while formation.shards.is_none() && !self.make_first_shard_automatic().await {
-                sleep(STEP_INTERVAL).await;
-            }
-        };
-        tokio::join!(biased; choose_shards, self.remove_displaced_nodes(), self.take_over_from_dead_members(formation));
+        tokio::join!(biased; self.remove_displaced_nodes(), self.take_over_from_dead_members(formation));
     }
 
     async fn warn_of_waiting(self) {
@@ -131,8 +123,7 @@ impl AdminHandle<'_> {
         if founders[0] != ctx.config.peer_advertise {
             return format!("this node waits for {} to form the cluster; its log says what it waits for", founders[0]);
         }
-        let request =
-            BootstrapRequest { nodes: founders, shards: shards.unwrap_or(1), replicas: limits::REPLICAS_DEFAULT };
+        let request = BootstrapRequest { nodes: founders, shards, replicas: limits::REPLICAS_DEFAULT };
         match self.inner.bootstrap.init_cluster(request, Instant::now() + BOOTSTRAP_TIMEOUT).await {
             Ok(formed) => format!("this node is forming cluster {}", formed.cluster),
             Err(error) => format!("this node has not formed a cluster yet: {error}"),
@@ -213,22 +204,6 @@ impl AdminHandle<'_> {
             let released = self.inner.bootstrap.handle_unclaim(claim.cluster).await;
             tracing::debug!(?released, "the bootstrap seems abandoned");
         }
-    }
-
-    /// Turns on automatic shards in a cluster that began with one, unless anybody has chosen since. Returns whether that
-    /// is settled.
-    async fn make_first_shard_automatic(self) -> bool {
-        let (ctx, table) = (&self.inner.ctx, self.inner.ctx.routing_table());
-        let history = table.cluster_map().operations();
-        let may_have_chosen = usize::from(limits::OPERATIONS_KEPT_MAX) <= history.len()
-            || history.values().any(|it| matches!(it.request, MembershipRequest::SetAutoShards { .. }));
-        if may_have_chosen || ctx.directory.current_claim().is_none_or(|claim| claim.shards != 1) {
-            return true;
-        }
-        let asked = MembershipChangeRequest::SetAutoShards { is_on: true };
-        let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
-        let begun = self.begin_membership_change(&asked, SELF_FORMING_REQUESTER, Some(table.version()), deadline).await;
-        matches!(begun, Ok(_) | Err(MembershipChangeError::AlreadyDone(_)))
     }
 }
 

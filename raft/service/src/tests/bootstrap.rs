@@ -175,10 +175,67 @@ fn repeating_a_finished_bootstrap_needs_no_other_node() {
             let error = hosts[0].bootstrap(other).await.expect_err("it has other nodes");
             assert!(matches!(error, BootstrapError::Conflict(_)), "{error}");
         }
-        let other = BootstrapRequest { shards: 5, ..bootstrap_request(&[0, 1, 2]) };
+        let other = BootstrapRequest { shards: Some(5), ..bootstrap_request(&[0, 1, 2]) };
         let error = hosts[0].node.admin().init_cluster(other, Instant::now() + PATIENCE).await;
         assert!(matches!(error, Err(BootstrapError::Conflict(_))), "{error:?}");
     });
+}
+
+async fn bootstrap_with_shards(host: &SimHost, shards: Option<u32>) -> Result<BootstrappedCluster, BootstrapError> {
+    let request = BootstrapRequest { shards, ..bootstrap_request(&[0, 1, 2]) };
+    host.node.admin().init_cluster(request, Instant::now() + PATIENCE).await
+}
+
+/// Returns whether a host's map has automatic shards, and how many it has besides shard 0.
+fn shards_seen_by(host: &SimHost) -> (bool, usize) {
+    host.node.inner.ctx.with_cluster_map(|map| (map.has_auto_shards(), map.shards().len() - 1))
+}
+
+#[test]
+fn first_map_has_automatic_shards_wherever_the_bootstrap_is_interrupted() {
+    for step in 0..8 {
+        with_hosts(3, |mut hosts, fabric| async move {
+            fabric.set_latency(Duration::from_millis(2), Duration::from_millis(9));
+            let mut tables = hosts[1].node.inner.ctx.watch_routing_table();
+            let first_map = tokio::spawn(async move {
+                let table = tables.wait_for(|table| table.has_cluster_map()).await.expect("the node runs");
+                table.cluster_map().has_auto_shards()
+            });
+            let first = timeout(step * Duration::from_millis(130), bootstrap_with_shards(&hosts[0], None)).await;
+            assert!(!matches!(first, Ok(Err(_))), "{first:?}");
+            let host = hosts.remove(0);
+            hosts.insert(0, host.crash_and_restart(&fabric, 0).await);
+            let deadline = Instant::now() + 3 * PATIENCE;
+            while let Err(error) = bootstrap_with_shards(&hosts[0], None).await {
+                assert!(Instant::now() < deadline, "step {step}: {error}");
+            }
+            assert!(first_map.await.expect("it does not panic"), "step {step}");
+            assert_eq!(shards_seen_by(&hosts[0]), (true, 1));
+            assert!(hosts[0].node.admin().membership_operations().is_empty(), "there is no second step");
+        });
+    }
+}
+
+#[test]
+fn repeated_bootstrap_leaves_the_shards_as_they_are() {
+    for (first, again, shards) in [
+        (Some(6), None, (false, 6)),
+        (Some(1), None, (false, 1)),
+        (None, None, (true, 1)),
+        // The command of 0.6 asks so for automatic shards.
+        (None, Some(1), (true, 1)),
+    ] {
+        with_hosts(3, |hosts, _fabric| async move {
+            assert!(bootstrap_with_shards(&hosts[0], first).await.expect("all are free").created);
+            for host in &hosts {
+                assert!(!bootstrap_with_shards(host, again).await.expect("it exists").created);
+                assert_eq!(shards_seen_by(host), shards, "{first:?}, then {again:?}");
+            }
+            let error = bootstrap_with_shards(&hosts[0], Some(2)).await.expect_err("it has other shards");
+            let named = first.map_or("with automatic shards".to_owned(), |count| format!("with {count} shards"));
+            assert!(matches!(&error, BootstrapError::Conflict(why) if why.contains(&named)), "{error}");
+        });
+    }
 }
 
 #[test]
@@ -370,7 +427,7 @@ fn bootstrap_resumes_wherever_it_was_interrupted() {
 fn bootstrap_with_other_shard_or_replica_counts_is_a_conflict() {
     with_hosts(4, |hosts, _fabric| async move {
         let ask = async |shards, replicas| {
-            let request = BootstrapRequest { shards, replicas, ..bootstrap_request(&[0, 1, 2]) };
+            let request = BootstrapRequest { shards: Some(shards), replicas, ..bootstrap_request(&[0, 1, 2]) };
             hosts[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await
         };
         let bad = [(0, 3), (limits::SHARDS_MAX + 1, 3), (6, 0), (6, 1), (6, 2), (6, 4), (6, 5)];

@@ -40,7 +40,7 @@ pub(super) fn memory_limited_options(part: u64) -> SimHostOptions {
 }
 
 pub(super) async fn bootstrap_with_policy(hosts: &[SimHost], policy: EvictionPolicy) {
-    let asked = BootstrapRequest { shards: SHARDS, ..bootstrap_request(&[0, 1, 2]) };
+    let asked = BootstrapRequest { shards: Some(SHARDS), ..bootstrap_request(&[0, 1, 2]) };
     hosts[0].node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.expect("all are free");
     let set = hosts[1].node.settings().set_eviction_policy(policy, Instant::now() + PATIENCE).await;
     assert_eq!(set.expect("all understand it"), policy != EvictionPolicy::NoEviction);
@@ -141,7 +141,7 @@ fn eviction_accepts_three_times_the_limit_and_keeps_hot_keys() {
 fn slowly_growing_list_does_not_evict_the_whole_cache() {
     with_hosts(0, |_, fabric| async move {
         let host = start_fresh_host(&fabric, 0, memory_limited_options(2)).await;
-        let asked = BootstrapRequest { shards: 1, replicas: 1, ..bootstrap_request(&[0]) };
+        let asked = BootstrapRequest { shards: Some(1), replicas: 1, ..bootstrap_request(&[0]) };
         host.node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.expect("it is free");
         let set = host.node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE).await;
         set.expect("it understands it");

@@ -39,7 +39,7 @@ async fn drain_watch(watch: &mut PrefixWatch) -> Vec<String> {
 #[test]
 fn watch_resumes_after_every_event_at_any_node() {
     with_hosts(4, |hosts, _fabric| async move {
-        let two = BootstrapRequest { shards: 2, ..bootstrap_request(&[0, 1, 2, 3]) };
+        let two = BootstrapRequest { shards: Some(2), ..bootstrap_request(&[0, 1, 2, 3]) };
         hosts[0].node.admin().init_cluster(two, Instant::now() + PATIENCE).await.expect("all are free");
         for host in &hosts {
             host.wait_until_ready().await;
@@ -108,7 +108,7 @@ fn watch_fails_at_a_partitioned_node_and_resumes_elsewhere() {
 fn tail_reports_all_keys_as_changed_while_its_node_is_cut_off() {
     for has_replica in [true, false] {
         with_hosts(4, |hosts, fabric| async move {
-            let one = BootstrapRequest { shards: 1, ..bootstrap_request(&[0, 1, 2, 3]) };
+            let one = BootstrapRequest { shards: Some(1), ..bootstrap_request(&[0, 1, 2, 3]) };
             hosts[0].node.admin().init_cluster(one, Instant::now() + PATIENCE).await.expect("all are free");
             for host in &hosts {
                 host.wait_until_ready().await;

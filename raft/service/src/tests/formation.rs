@@ -96,7 +96,7 @@ fn nodes_that_lose_their_disks_in_turn_replace_themselves() {
             assert_eq!(wait_for_cluster_of(&hosts).await, cluster);
         }
         assert!(get_value(&hosts[0], "key 1").await.is_some());
-        let repeated = BootstrapRequest { shards: 1, ..bootstrap_request(&[0, 1, 2]) };
+        let repeated = BootstrapRequest { shards: None, ..bootstrap_request(&[0, 1, 2]) };
         let answer = hosts[0].node.admin().init_cluster(repeated, Instant::now() + PATIENCE).await;
         assert!(matches!(answer, Ok(it) if it.cluster == cluster && !it.created));
         let _free = start_host(&fabric, 3).await;

@@ -167,7 +167,7 @@ fn non_forwarding_request_is_redirected_to_the_leader() {
 #[test]
 fn node_without_a_replica_redirects_to_one_that_has_it() {
     with_hosts(4, |hosts, _fabric| async move {
-        let asked = BootstrapRequest { shards: 4, replicas: 3, ..bootstrap_request(&[0, 1, 2, 3]) };
+        let asked = BootstrapRequest { shards: Some(4), replicas: 3, ..bootstrap_request(&[0, 1, 2, 3]) };
         let response = hosts[0].node.admin().init_cluster(asked, Instant::now() + PATIENCE).await;
         response.expect("all are free");
         for host in &hosts {

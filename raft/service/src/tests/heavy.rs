@@ -25,7 +25,7 @@ fn mset_args(prefix: &str, keys: std::ops::Range<usize>, value: &str) -> String 
 
 async fn start_single_node(fabric: &SimNetwork, shards: u32, memory_bytes_max: Option<u64>) -> SimHost {
     let host = start_fresh_host(fabric, 0, SimHostOptions { memory_bytes_max, ..SimHostOptions::default() }).await;
-    let asked = BootstrapRequest { shards, replicas: 1, ..bootstrap_request(&[0]) };
+    let asked = BootstrapRequest { shards: Some(shards), replicas: 1, ..bootstrap_request(&[0]) };
     host.node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.unwrap();
     host.wait_until_ready().await;
     sleep(Duration::from_secs(2)).await;
@@ -78,7 +78,7 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
 #[test]
 fn flush_that_misses_a_shard_deletes_nothing() {
     with_hosts(5, |mut hosts, _fabric| async move {
-        let asked = BootstrapRequest { shards: 10, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
+        let asked = BootstrapRequest { shards: Some(10), ..bootstrap_request(&[0, 1, 2, 3, 4]) };
         hosts[0].node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.unwrap();
         sleep(Duration::from_secs(3)).await;
         for number in 0..30 {

@@ -354,7 +354,7 @@ async fn write_for(host: &SimHost, time: Duration) {
 #[ignore = "slow"]
 fn leaders_follow_their_clients_without_an_error_and_spread_with_them() {
     with_hosts(3, |hosts, _fabric| async move {
-        let two = BootstrapRequest { shards: 2, ..bootstrap_request(&[0, 1, 2]) };
+        let two = BootstrapRequest { shards: Some(2), ..bootstrap_request(&[0, 1, 2]) };
         hosts[0].node.admin().init_cluster(two, Instant::now() + PATIENCE).await.expect("all are free");
         sleep(PATIENCE).await;
         let leaders = || {

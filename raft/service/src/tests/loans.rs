@@ -305,7 +305,7 @@ async fn write_long_log(leader: &SimHost) {
 fn a_node_keeps_its_loan_for_a_learner_longer_than_for_a_voter() {
     with_hosts(0, |_, fabric| async move {
         let hosts = start_so_many_lending_hosts(&fabric, 5).await;
-        let asked = BootstrapRequest { shards: 2, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
+        let asked = BootstrapRequest { shards: Some(2), ..bootstrap_request(&[0, 1, 2, 3, 4]) };
         hosts[0].node.admin().init_cluster(asked, Instant::now() + PATIENCE).await.expect("all are free");
         sleep(Duration::from_secs(2)).await;
         let set = hosts[0].node.settings().set_eviction_policy(EvictionPolicy::AllKeysLru, Instant::now() + PATIENCE);

@@ -211,7 +211,7 @@ fn host_address(host: usize) -> PeerAddress {
 }
 
 pub(crate) fn bootstrap_request(hosts: &[usize]) -> BootstrapRequest {
-    BootstrapRequest { nodes: hosts.iter().copied().map(host_address).collect(), shards: 6, replicas: 3 }
+    BootstrapRequest { nodes: hosts.iter().copied().map(host_address).collect(), shards: Some(6), replicas: 3 }
 }
 
 pub(crate) async fn start_host(fabric: &SimNetwork, host: usize) -> SimHost {
@@ -422,7 +422,7 @@ const SHARD: ShardId = ShardId(1);
 /// Creates a cluster with one data shard. Returns the indexes of its leader and of a follower.
 async fn bootstrap_one_shard(hosts: &[SimHost]) -> (usize, usize) {
     let all: Vec<usize> = (0..hosts.len()).collect();
-    let one = BootstrapRequest { shards: 1, ..bootstrap_request(&all) };
+    let one = BootstrapRequest { shards: Some(1), ..bootstrap_request(&all) };
     let response = hosts[0].node.admin().init_cluster(one, Instant::now() + PATIENCE).await;
     response.expect("all are free");
     let leads = |host: &&SimHost| host.node.inner.replicas.get(SHARD).is_some_and(|shard| shard.is_leader());

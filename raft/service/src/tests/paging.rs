@@ -22,7 +22,7 @@ async fn bootstrap_with_shards(hosts: &[SimHost], shards: u32) {
     hosts[0]
         .node
         .admin()
-        .init_cluster(BootstrapRequest { shards, ..bootstrap_request(&all) }, test_deadline())
+        .init_cluster(BootstrapRequest { shards: Some(shards), ..bootstrap_request(&all) }, test_deadline())
         .await
         .expect("all are free");
     for host in hosts {

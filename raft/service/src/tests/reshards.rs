@@ -19,7 +19,7 @@ use crate::events::watch::WatchItem;
 
 /// Bootstraps the first three hosts, and waits until they may split and merge.
 pub(super) async fn bootstrap_shards(hosts: &[SimHost], shards: u32) {
-    let request = BootstrapRequest { shards, ..bootstrap_request(&[0, 1, 2]) };
+    let request = BootstrapRequest { shards: Some(shards), ..bootstrap_request(&[0, 1, 2]) };
     hosts[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.expect("all are free");
     wait_until(|| hosts[..3].iter().all(|host| host.node.cluster_has(Feature::Resharding))).await;
     sleep(Duration::from_secs(2)).await;

@@ -28,7 +28,7 @@ async fn start_five(fabric: &SimNetwork, shards: u32, ahead_ms: u64) -> Vec<SimH
     for (host, later_by_ms) in [ahead_ms, ahead_ms, 0, 0, 0].into_iter().enumerate() {
         hosts.push(start_fresh_host(fabric, host, SimHostOptions { later_by_ms, ..SimHostOptions::default() }).await);
     }
-    let request = BootstrapRequest { shards, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
+    let request = BootstrapRequest { shards: Some(shards), ..bootstrap_request(&[0, 1, 2, 3, 4]) };
     hosts[0].node.admin().init_cluster(request, deadline()).await.expect("all are free");
     wait_until(|| hosts.iter().all(|host| host.node.cluster_has(Feature::Resharding))).await;
     sleep(2 * SECOND).await;

@@ -66,7 +66,7 @@ fn settings_and_backups_work_through_a_node_whose_disk_has_stalled() {
 #[test]
 fn write_through_a_node_whose_disk_has_stalled_follows_a_failover() {
     with_hosts(5, |hosts, fabric| async move {
-        let request = BootstrapRequest { shards: 1, replicas: 5, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
+        let request = BootstrapRequest { shards: Some(1), replicas: 5, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
         hosts[0].node.admin().init_cluster(request, deadline()).await.expect("all are free");
         sleep(PATIENCE).await;
         let leader = leader_of(&hosts, SHARD);

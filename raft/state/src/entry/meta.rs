@@ -122,6 +122,8 @@ pub enum MetaCommand {
         time: LogTime,
         slots: SlotSet,
     },
+    /// A `Bootstrap` of a cluster that splits and merges its shards by itself. Since 0.7.
+    BootstrapWithAutoShards(InitialClusterMap),
 }
 
 /// A value of `notify-keyspace-events`.

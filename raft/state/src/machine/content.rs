@@ -194,7 +194,11 @@ impl ShardStateMachine {
             || 0 < keyspace.probe_counter;
         if meta.needs_version_11() && ReleaseVersion::V0_6 <= reader {
             CONTENT_VERSION
-        } else if 0 < meta.restore_cordon().number || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release()) {
+        } else if 0 < meta.restore_cordon().number
+            // A new cluster has them before it has logged its release.
+            || meta.has_auto_shards()
+            || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release())
+        {
             CONTENT_VERSION_RESHARDS
         } else if has_tables || meta.needs_version_9() {
             CONTENT_VERSION_SESSIONS

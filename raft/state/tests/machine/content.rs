@@ -92,6 +92,17 @@ fn state_with_cluster_map() -> ShardStateMachine {
 }
 
 #[test]
+fn automatic_shards_of_the_first_map_match_golden_bytes_and_outlast_a_snapshot() {
+    let first = InitialClusterMap { cluster: ClusterId(7), nodes: vec![], shards: vec![] };
+    let command = MetaCommand::BootstrapWithAutoShards(first);
+    assert_eq!(command.to_bytes(), unhex("21 00000000000000000000000000000007 0000 0000"));
+    let mut state = ShardStateMachine::default();
+    state.apply(&log_entry(16, vec![LogCommand::Meta(command.clone())]));
+    assert!(load_state(&snapshot_bytes(&state)).expect("it is valid").cluster_map().has_auto_shards());
+    assert_eq!(state_with_cluster_map().cluster_map().preview(&command), None, "a cluster keeps its first map");
+}
+
+#[test]
 fn snapshot_v1_is_still_read() {
     let keys = "0000000000000002";
     let golden = unhex(&format!("01 {SMALL_NUMBERS} {keys} {SMALL_AB} {SMALL_B}"));

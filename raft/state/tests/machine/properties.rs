@@ -247,11 +247,11 @@ impl ReferenceStateModel {
     fn apply_meta_command(&mut self, command: &MetaCommand) -> bool {
         let (nodes, shards) = (self.nodes.clone(), self.shards.clone());
         match command {
-            MetaCommand::Bootstrap(InitialClusterMap { nodes, shards, .. }) if self.version == 0 => {
-                (self.nodes, self.shards) = (nodes.clone(), shards.clone());
+            MetaCommand::Bootstrap(first) | MetaCommand::BootstrapWithAutoShards(first) if self.version == 0 => {
+                (self.nodes, self.shards) = (first.nodes.clone(), first.shards.clone());
                 return true;
             }
-            MetaCommand::Bootstrap(_) => {}
+            MetaCommand::Bootstrap(_) | MetaCommand::BootstrapWithAutoShards(_) => {}
             MetaCommand::Activate { group, epoch } => {
                 for record in &mut self.shards {
                     if (record.group, record.epoch) == (*group, *epoch) {

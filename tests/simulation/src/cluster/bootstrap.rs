@@ -124,7 +124,8 @@ impl SimCluster {
     async fn bootstrap_via(&self, machine: &ServerMachine, patience: Duration) -> Result<(), String> {
         let process = machine.process().ok_or("nothing runs there")?;
         let nodes = (0..self.founders).map(peer_address).collect();
-        let request = BootstrapRequest { nodes, shards: self.shards, replicas: self.options.number("replicas", 3) };
+        let request =
+            BootstrapRequest { nodes, shards: Some(self.shards), replicas: self.options.number("replicas", 3) };
         let asking = async { process.node.admin().init_cluster(request, Instant::now() + patience).await };
         let response = timeout(patience, process.freezer.clone().run(asking)).await;
         let response = response.map_err(|_late| "no answer")?.map_err(|error| error.to_string())?;

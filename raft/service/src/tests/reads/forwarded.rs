@@ -24,7 +24,8 @@ fn a_forwarded_read_needs_a_quorum_check_unless_sender_and_leader_are_a_majority
     for (replicas, rounds) in [(3, 0), (5, 10)] {
         with_hosts(replicas, |hosts, fabric| async move {
             let all: Vec<_> = (0..replicas).collect();
-            let one = BootstrapRequest { shards: 1, replicas: replicas.try_into().unwrap(), ..bootstrap_request(&all) };
+            let one =
+                BootstrapRequest { shards: Some(1), replicas: replicas.try_into().unwrap(), ..bootstrap_request(&all) };
             hosts[0].node.admin().init_cluster(one, Instant::now() + PATIENCE).await.expect("all are free");
             wait_for_release_0_4(&hosts).await;
             sleep(Duration::from_secs(10)).await;

@@ -101,7 +101,7 @@ pub(super) fn with_lease_cluster<F: Future<Output = ()>>(
         for machine in &mut machines {
             machine.start().await;
         }
-        let one = BootstrapRequest { shards: 1, ..bootstrap_request(&[0, 1, 2]) };
+        let one = BootstrapRequest { shards: Some(1), ..bootstrap_request(&[0, 1, 2]) };
         let founded = machines[0].node().admin().init_cluster(one, Instant::now() + PATIENCE);
         founded.await.expect("all are free");
         machines[0].put("old", PATIENCE).await.expect("it serves");

@@ -197,6 +197,7 @@ layout!(enum MetaCommand, "meta command" {
     30 => JobReported(report),
     31 => RetireJob(id),
     32 => EndFlushIn { time, slots },
+    33 => BootstrapWithAutoShards(bootstrap),
 });
 layout!(struct Mark { id, previous });
 layout!(struct FollowProgress { source, as_of });

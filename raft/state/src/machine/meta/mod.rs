@@ -325,7 +325,7 @@ impl ClusterMap {
     /// Whether `command` would change anything.
     pub(super) fn is_changed_by(&self, command: &MetaCommand) -> bool {
         match command {
-            MetaCommand::Bootstrap(_) => self.version == SlotMapEpoch(0),
+            MetaCommand::Bootstrap(_) | MetaCommand::BootstrapWithAutoShards(_) => self.version == SlotMapEpoch(0),
             MetaCommand::Activate { group, epoch } => self.is_creating(*group, *epoch),
             MetaCommand::Announce { node, addresses } => {
                 self.nodes.get(node).is_some_and(|record| record.addresses != *addresses)
@@ -380,6 +380,10 @@ impl ClusterMap {
         let scheduled_flush = self.scheduled_flush;
         match command {
             MetaCommand::Bootstrap(first) => self.bootstrap(first),
+            MetaCommand::BootstrapWithAutoShards(first) => {
+                self.bootstrap(first);
+                self.has_auto_shards = true;
+            }
             MetaCommand::Activate { group, .. } => {
                 if let Some(record) = self.shards.get_mut(&group.shard) {
                     record.phase = GroupCreationPhase::Active;

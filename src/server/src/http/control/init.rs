@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use steadfast_client::api::cluster::InitRequest;
+use steadfast_client::api::cluster::{InitRequest, ShardCount};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::BootstrapRequest;
@@ -63,6 +63,10 @@ fn parse_init_request(bytes: &[u8]) -> Result<BootstrapRequest, Box<Problem>> {
         return Err(refuse(format!("{twice} is listed twice")));
     }
     let InitRequest { nodes, shards, replicas } = wire;
+    let shards = match shards {
+        ShardCount::Auto => None,
+        ShardCount::Fixed(count) => Some(count),
+    };
     Ok(BootstrapRequest { nodes: nodes.into_iter().map(PeerAddress).collect(), shards, replicas })
 }
 
@@ -128,9 +132,10 @@ mod tests {
             (request.shards, request.replicas)
         };
         let nodes = r#""nodes": ["a:1", "b:1", "c:1"]"#;
-        let defaults = (limits::SHARDS_DEFAULT, limits::REPLICAS_DEFAULT);
+        let defaults = (None, limits::REPLICAS_DEFAULT);
         assert_eq!(numbers(&format!("{{{nodes}}}")), defaults);
-        assert_eq!(numbers(&format!(r#"{{{nodes}, "shards": 12, "replicas": 5}}"#)), (12, 5));
+        assert_eq!(numbers(&format!(r#"{{{nodes}, "shards": 12, "replicas": 5}}"#)), (Some(12), 5));
+        assert_eq!(numbers(&format!(r#"{{{nodes}, "shards": "auto"}}"#)), defaults);
         let refused = Err((400, "bad-json".to_owned()));
         for bad in ["-1", "1.5", "\"6\"", "4294967296"] {
             assert_eq!(parse_nodes(&format!(r#"{{{nodes}, "shards": {bad}}}"#)), refused, "{bad}");

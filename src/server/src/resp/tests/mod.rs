@@ -92,7 +92,7 @@ pub(crate) fn with_configured_node(
     steadfast_sim::simulate(7, async {
         let node = start_node_with(token, &SimNetwork::new(7), SimMachine::new("m1", SimDisk::new(7)), settings).await;
         let nodes = vec![PeerAddress("m1:7401".into())];
-        let request = BootstrapRequest { nodes, shards, replicas: 3 };
+        let request = BootstrapRequest { nodes, shards: Some(shards), replicas: 3 };
         let deadline = Instant::now() + Duration::from_secs(30);
         node.admin().init_cluster(request, deadline).await.expect("it is free");
         test(node).await;

@@ -55,7 +55,7 @@ pub(super) fn with_configured_nodes(
             ports[at].answer_peers();
         }
         let nodes = (0..count).map(|at| PeerAddress(format!("m{at}:7401"))).collect();
-        let request = BootstrapRequest { nodes, shards, replicas: 3 };
+        let request = BootstrapRequest { nodes, shards: Some(shards), replicas: 3 };
         ports[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
         // Simulated time, in which all nodes report to each other.
         sleep(Duration::from_secs(3)).await;
