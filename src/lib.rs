@@ -15,7 +15,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches};
 use steadfast_cli::command::tool;
-use steadfast_cli::exit::{self, Exit};
+use steadfast_client::exit::{self, Exit};
 use steadfast_config as config;
 use steadfast_dev::{self as dev, certs};
 use steadfast_server::{IS_UNOPTIMISED, memory, process, telemetry};

@@ -10,7 +10,7 @@ use std::process::{Command, ExitCode};
 
 use clap::CommandFactory;
 use steadfast_cli::command::tool::{CommandCompletionSpec, DESCRIBE_ARG, ToolNotFoundError, find_tool_executable};
-use steadfast_cli::exit::Exit;
+use steadfast_client::exit::Exit;
 
 #[derive(Debug)]
 pub(crate) struct ExternalTool {

@@ -1,6 +1,6 @@
 //! Errors, with advice for the user.
 
-use steadfast_cli::exit::Exit;
+use steadfast_client::exit::Exit;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BenchError {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use steadfast_cli::api::units;
-use steadfast_cli::client::ENDPOINTS_DEFAULT;
 use steadfast_cli::command::GlobalCliOptions;
+use steadfast_client::ENDPOINTS_DEFAULT;
+use steadfast_client::api::units;
 
 use crate::error::BenchError;
 use crate::load::{KeyDistribution, LoadSpec, LoadStopCondition};
@@ -258,7 +258,7 @@ mod tests {
             Ok(args) => {
                 let ran = args.load.run(&args.globals, &AtomicBool::new(true));
                 let error = ran.expect_err("bad words");
-                assert_eq!(error.exit, steadfast_cli::exit::Exit::Usage, "{words:?}");
+                assert_eq!(error.exit, steadfast_client::exit::Exit::Usage, "{words:?}");
                 error.to_text()
             }
         }

@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::Serialize;
-use steadfast_cli::api::units;
-use steadfast_cli::api::units::format_three_digits;
+use steadfast_client::api::units;
+use steadfast_client::api::units::format_three_digits;
 
 use crate::clock;
 use crate::compare::request_options;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use steadfast_cli::api::slot;
+use steadfast_client::api::slot;
 
 use crate::numbers::{self, format_with_commas};
 

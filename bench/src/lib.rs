@@ -27,9 +27,9 @@ use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use steadfast_cli::command::{GlobalCliOptions, tool};
-use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::ScratchDir;
 use steadfast_cli::output::style::OutputFormat;
+use steadfast_client::exit::Exit;
 
 mod cache;
 mod clock;

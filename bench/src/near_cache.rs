@@ -7,12 +7,12 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde::Serialize;
-use steadfast_cli::api::ops::Op;
-use steadfast_cli::api::units;
-use steadfast_cli::client::kv::{Condition, Consistency};
-use steadfast_cli::client::near::{NearCache, NearCacheOptions};
-use steadfast_cli::client::{Client, ClientError};
 use steadfast_cli::command::GlobalCliOptions;
+use steadfast_client::api::ops::Op;
+use steadfast_client::api::units;
+use steadfast_client::kv::{Condition, Consistency};
+use steadfast_client::near::{NearCache, NearCacheOptions};
+use steadfast_client::{Client, ClientError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval};
 

@@ -1,7 +1,7 @@
 //! Parses the numbers in the benchmark's flags, and formats those in its reports.
 
-use steadfast_cli::api::units::parse_size;
 use steadfast_cli::output::escape;
+use steadfast_client::api::units::parse_size;
 
 /// Largest value that is sent. Servers may take less.
 pub(crate) const VALUE_BYTES_MAX: usize = 16 << 20;

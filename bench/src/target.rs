@@ -11,9 +11,9 @@ use std::time::Duration;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde::de::DeserializeOwned;
-use steadfast_cli::api::routing::Routing;
-use steadfast_cli::api::slot;
-use steadfast_cli::client::tls::Tls;
+use steadfast_client::api::routing::Routing;
+use steadfast_client::api::slot;
+use steadfast_client::tls::Tls;
 
 use crate::error::BenchError;
 use crate::keys::{self, SlotLeaders};

@@ -5,9 +5,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_cli::api::cluster::{ClusterView, Role, ShardSlots};
-use steadfast_cli::client::token::Token;
-use steadfast_cli::client::{Client, ClientError};
+use steadfast_client::api::cluster::{ClusterView, Role, ShardSlots};
+use steadfast_client::token::Token;
+use steadfast_client::{Client, ClientError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 

@@ -19,10 +19,10 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use steadfast_cli::api::cluster::{InitRequest, NodeView, REPLICAS_DEFAULT, ShardCount};
-use steadfast_cli::client::Client;
-use steadfast_cli::client::token::Token;
 use steadfast_cli::launch::{ServerStartupWaitError, wait_until_ready};
+use steadfast_client::Client;
+use steadfast_client::api::cluster::{InitRequest, NodeView, REPLICAS_DEFAULT, ShardCount};
+use steadfast_client::token::Token;
 use tokio::time::{Instant, timeout};
 
 use crate::checker::CheckerSettings;

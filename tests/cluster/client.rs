@@ -1,12 +1,12 @@
 //! The Rust client at a real cluster: it finds leaders by itself, and its examples do what they say.
 
-use steadfast_cli::api::ops::{Op, OpResult};
-use steadfast_cli::api::problem::Outcome;
-use steadfast_cli::api::routing::Routing;
-use steadfast_cli::api::slot;
-use steadfast_cli::client::Client;
-use steadfast_cli::client::kv::{Condition, Consistency};
-use steadfast_cli::client::list::Listing;
+use steadfast_client::Client;
+use steadfast_client::api::ops::{Op, OpResult};
+use steadfast_client::api::problem::Outcome;
+use steadfast_client::api::routing::Routing;
+use steadfast_client::api::slot;
+use steadfast_client::kv::{Condition, Consistency};
+use steadfast_client::list::Listing;
 
 use crate::eventually;
 use crate::harness::{ProcessCluster, SMALL, STEADY};

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use steadfast_cli::api::routing::Routing;
+use steadfast_client::api::routing::Routing;
 
 use crate::eventually;
 use crate::harness::{ProcessCluster, SMALL, STEADY};

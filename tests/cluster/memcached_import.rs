@@ -5,8 +5,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 
-use steadfast_cli::api::bulk::Line;
 use steadfast_cli::launch::ServerProcess;
+use steadfast_client::api::bulk::Line;
 
 use crate::dev::DevProcess;
 use crate::process::PROGRAM;

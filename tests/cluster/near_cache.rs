@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use steadfast_cli::client::Client;
-use steadfast_cli::client::cache::Caching;
-use steadfast_cli::client::kv::Condition;
-use steadfast_cli::client::near::{NearCache, NearCacheOptions};
+use steadfast_client::Client;
+use steadfast_client::cache::Caching;
+use steadfast_client::kv::Condition;
+use steadfast_client::near::{NearCache, NearCacheOptions};
 use tokio::time::timeout;
 
 use crate::PATIENCE;

@@ -43,16 +43,16 @@ const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "
 
 /// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
-    ("steadfast", "bench cli config data dev jepsen server state sys"),
+    ("steadfast", "bench cli client config data dev jepsen server state sys"),
     ("steadfast-backup", "client codec lua rdb state sys"),
-    ("steadfast-bench", "cli"),
+    ("steadfast-bench", "cli client"),
     ("steadfast-cli", "client rdb"),
     ("steadfast-cluster", "client codec io raft state sys"),
     ("steadfast-config", "client codec io raft sys"),
     ("steadfast-data", "backup cli client codec config io raft rdb service state sys"),
     ("steadfast-dev", "cli client codec server sys"),
     ("steadfast-io", "codec sys"),
-    ("steadfast-jepsen", "cli"),
+    ("steadfast-jepsen", "cli client"),
     ("steadfast-lua", "codec state"),
     ("steadfast-raft", "codec io lua state sys"),
     ("steadfast-server", "backup client cluster codec config io lua raft service state sys"),

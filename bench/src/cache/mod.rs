@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
 use clap::ValueEnum;
-use steadfast_cli::api::units;
+use steadfast_client::api::units;
 
 use self::report::{CacheFigures, CacheLifeReport, CacheLifeRow, CacheLifeTable};
 use self::request::ValueNoise;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use serde::Serialize;
-use steadfast_cli::api::units::format_three_digits;
+use steadfast_client::api::units::format_three_digits;
 
 use crate::numbers::{format_with_commas, sanitize_for_terminal};
 

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::sync::atomic::AtomicBool;
 
 use serde::Serialize;
-use steadfast_cli::api::units::format_three_digits;
+use steadfast_client::api::units::format_three_digits;
 
 use crate::error::BenchError;
 use crate::load::LoadSpec;

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
-use steadfast_cli::api::units;
-use steadfast_cli::api::units::format_three_digits;
+use steadfast_client::api::units;
+use steadfast_client::api::units::format_three_digits;
 
 use self::case::{BenchProtocolFamily, BenchmarkCase};
 use self::memory::KeyMemoryRow;

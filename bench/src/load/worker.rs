@@ -12,7 +12,7 @@ use mio::event::Event;
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use steadfast_cli::api::units;
+use steadfast_client::api::units;
 
 use super::client::LoadClient;
 use super::pace::{LoadPacingSchedule, SocketPoller, TIMER_TOKEN};

@@ -10,8 +10,8 @@ use std::fmt::Write;
 use hdrhistogram::Histogram;
 use hdrhistogram::iterators::IterationValue;
 use serde::Serialize;
-use steadfast_cli::api::units;
-use steadfast_cli::api::units::format_three_digits;
+use steadfast_client::api::units;
+use steadfast_client::api::units::format_three_digits;
 
 use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition, TimeSeriesPoint};
 use crate::numbers::{self, format_with_commas, sanitize_for_terminal};

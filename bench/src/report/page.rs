@@ -1,7 +1,7 @@
 //! The report as one self-contained HTML page, with SVG line plots.
 
-use steadfast_cli::api::units;
 use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, render_section};
+use steadfast_client::api::units;
 
 use super::{LoadReport, ResponseSummary};
 use crate::load::TimeSeriesPoint;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use steadfast_cli::api::routing::Routing;
+use steadfast_client::api::routing::Routing;
 
 use super::process::BenchServerProcess;
 use super::site::BenchScratchSpace;

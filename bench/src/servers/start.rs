@@ -4,9 +4,9 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 
-use steadfast_cli::api::routing::Routing;
 use steadfast_cli::command::tool;
 use steadfast_cli::launch::{find_free_port_range, node_start_args};
+use steadfast_client::api::routing::Routing;
 
 use super::fleet::{BenchServerFleet, FleetProtocolEndpoints};
 use super::process::{BenchServerProcess, die_with_parent_command, steadfast_command};
@@ -123,7 +123,7 @@ fn check_preferred_leaders_lead(node: &ServerEndpoint, shards: u32) -> Result<()
     let routing = node.http_request("/v1/routing", None, "")?;
     let routing: Routing = serde_json::from_slice(&routing).map_err(|error| error.to_string())?;
     let is_settled =
-        |it: &steadfast_cli::api::routing::Shard| it.leader.is_some() && it.leader == it.replicas.first().copied();
+        |it: &steadfast_client::api::routing::Shard| it.leader.is_some() && it.leader == it.replicas.first().copied();
     let settled = routing.shards.iter().filter(|shard| is_settled(shard)).count();
     if settled == shards as usize { Ok(()) } else { Err(format!("{settled} of {shards} are")) }
 }

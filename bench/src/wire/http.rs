@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::mem::MaybeUninit;
 
 use httparse::{ParserConfig, Status};
-use steadfast_cli::api::problem::code;
+use steadfast_client::api::problem::code;
 
 use super::{
     EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadRequestOptions, LoadResponseVerdict,

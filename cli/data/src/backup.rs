@@ -10,12 +10,12 @@ use steadfast_backup::format::{BackedUpShard, BackupBlock, BackupEncoder, Backup
 use steadfast_backup::reader::BackupReader;
 use steadfast_cli::command::stderr::progress_bar;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::{BackupDescription, BackupOutput};
 use steadfast_cli::output::offline_export::OfflineExportSummary;
 use steadfast_cli::output::style::TerminalStyle;
 use steadfast_client::api::jobs::{JobKind, JobView};
+use steadfast_client::exit::Exit;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_service::admin::backup::BackupError;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::namespace::NamespaceView;
 use steadfast_client::api::units::format_size;
+use steadfast_client::exit::Exit;
 use steadfast_client::{Client, ClientError};
 
 pub(crate) async fn visible_namespaces(client: &Client) -> Result<BTreeMap<String, NamespaceView>, ClientError> {

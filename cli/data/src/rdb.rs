@@ -5,9 +5,9 @@ use std::io;
 use steadfast_backup::rdb::{RdbConverter, RdbSelection, RdbSummary};
 use steadfast_cli::command::export::{ExportCliArgs, RdbServer};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
+use steadfast_client::exit::Exit;
 use steadfast_state::commands::key::dump::serialize::FieldDeadlines;
 
 use super::pending::PendingFile;

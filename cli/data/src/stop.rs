@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use steadfast_cli::command::CliError;
-use steadfast_cli::exit::Exit;
+use steadfast_client::exit::Exit;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupDescription;
 use steadfast_client::api::backup::NextMarkRequest;
 use steadfast_client::api::jobs::JobKind;
 use steadfast_client::api::units::{format_size, parse_ms};
+use steadfast_client::exit::Exit;
 use steadfast_client::{Client, ClientError};
 use steadfast_sys::runtime::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};

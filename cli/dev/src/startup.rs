@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
-use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::{ServerProcess, ServerStartupWaitError, is_port_free, wait_until_ready};
 use steadfast_client::api::cluster::{ADVANCING_WORK, InitRequest, REPLICAS_DEFAULT};
 use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal};
 use steadfast_client::curl::quoted;
+use steadfast_client::exit::Exit;
 use steadfast_client::tls::{CA_ENV, Tls};
 use steadfast_client::token::{TOKEN_FILE_ENV, Token};
 use steadfast_client::{Client, ENDPOINTS_DEFAULT};

@@ -1,6 +1,6 @@
 //! Command-line versions of the server's hints, which refer to routes, headers and parameters.
 
-use crate::client::ClientError;
+use steadfast_client::ClientError;
 
 /// Command-line hints by problem code. Other codes keep the server's hint.
 const CLI_HINTS: &[(&str, &str)] = &[

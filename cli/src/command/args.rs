@@ -4,8 +4,9 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
+use steadfast_client::api::units::parse_ms;
+
 use super::error::CliError;
-use crate::api::units::parse_ms;
 
 pub(super) fn parse_key(key: OsString) -> Result<Vec<u8>, CliError> {
     if key.is_empty() {

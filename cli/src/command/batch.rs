@@ -3,13 +3,14 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
+use steadfast_client::api::many::{BatchRequest, ManyAnswer};
+use steadfast_client::api::ops::{DeleteOp, GetOp, IncrOp, Op, PutOp};
+use steadfast_client::api::problem::code;
+use steadfast_client::api::txn::TxnRequest;
+use steadfast_client::{Client, ClientError};
+
 use super::error::CliError;
 use super::write;
-use crate::api::many::{BatchRequest, ManyAnswer};
-use crate::api::ops::{DeleteOp, GetOp, IncrOp, Op, PutOp};
-use crate::api::problem::code;
-use crate::api::txn::TxnRequest;
-use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::data::{KeyCommandOutput, decode_text_or_base64};
 
@@ -169,7 +170,7 @@ fn reword_error_for_shell(mut error: ClientError) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::problem::Problem;
+    use steadfast_client::api::problem::Problem;
 
     #[test]
     fn cli_batch_input_parses_as_json_lines_or_one_request() {

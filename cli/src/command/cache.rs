@@ -1,13 +1,13 @@
 //! `steadfast cache`, `steadfast keys` and `steadfast namespace`
 
 use futures_util::future::join_all;
+use steadfast_client::api::cache::Rank;
+use steadfast_client::api::cluster::POLICIES;
+use steadfast_client::api::namespace::NamespaceRequest;
+use steadfast_client::{Client, ClientError};
 
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
-use crate::api::cache::Rank;
-use crate::api::cluster::POLICIES;
-use crate::api::namespace::NamespaceRequest;
-use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::cache::{CacheStatsReport, TopKeysReport};
 

@@ -15,14 +15,14 @@ use std::io::{BufRead, IsTerminal, Write, stderr, stdin};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use steadfast_client::api::membership::{Already, Kind, Operation, Plan, State};
+use steadfast_client::api::units::format_size;
+use steadfast_client::membership::{Begun, Change, ChangeOptions};
+use steadfast_client::{Client, ClientError};
 use tokio::time::{Instant, sleep};
 
 use super::error::CliError;
 use super::stderr::print_stderr;
-use crate::api::membership::{Already, Kind, Operation, Plan, State};
-use crate::api::units::format_size;
-use crate::client::membership::{Begun, Change, ChangeOptions};
-use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::membership::{MembershipCliOutput, confirmation_prompt};
 use crate::output::style::{OutputFormat, TerminalStyle};
@@ -141,7 +141,7 @@ pub async fn run_change_to_its_end(client: &Client, change: &Change, reason: &st
         what: operation.describe_state(),
         state: "the command has stopped at that step".to_owned(),
         advice: "see `steadfast cluster history`, and repeat the command".to_owned(),
-        exit: crate::exit::Exit::Unavailable,
+        exit: steadfast_client::exit::Exit::Unavailable,
     })
 }
 

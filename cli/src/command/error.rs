@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use steadfast_client::ClientError;
+use steadfast_client::api::units::{duration_to_ms, format_ms};
+use steadfast_client::exit::Exit;
+use steadfast_client::tls::TlsError;
+use steadfast_client::token::TokenError;
+
 use super::advice;
-use crate::api::units::{duration_to_ms, format_ms};
-use crate::client::ClientError;
-use crate::client::tls::TlsError;
-use crate::client::token::TokenError;
-use crate::exit::Exit;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use steadfast_client::Client;
+use steadfast_client::api::bulk::{Line, Manifest};
+use steadfast_client::api::key::to_key64;
 
 use super::error::CliError;
 use super::read::ConsistencyFlags;
 use super::stderr::{print_stderr, progress_bar};
-use crate::api::bulk::{Line, Manifest};
-use crate::api::key::to_key64;
-use crate::client::Client;
 use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
 use crate::output::escape::JsonLinesWriter;
@@ -107,7 +107,7 @@ pub enum RdbServer {
 
 fn parse_slots(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     let ends = text.split_once('-').and_then(|(first, last)| Some(first.parse().ok()?..=last.parse().ok()?));
-    ends.filter(|it| !it.is_empty() && *it.end() < crate::api::slot::COUNT)
+    ends.filter(|it| !it.is_empty() && *it.end() < steadfast_client::api::slot::COUNT)
         .ok_or("name two slots from 0 to 16383, such as 0-5460")
 }
 

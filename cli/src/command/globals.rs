@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use steadfast_client::api::DATABASES;
+use steadfast_client::api::session::Fence;
 use steadfast_client::renewal::LoginFiles;
+use steadfast_client::tls::{CA_ENV, CERT_ENV, Tls};
+use steadfast_client::token::{TOKEN_FILE_ENV, Token};
+use steadfast_client::{Client, ENDPOINTS_DEFAULT};
 
 use super::args::parse_timeout;
 use super::error::CliError;
 use super::stderr::print_stderr;
-use crate::api::DATABASES;
-use crate::api::session::Fence;
-use crate::client::tls::{CA_ENV, CERT_ENV, Tls};
-use crate::client::token::{TOKEN_FILE_ENV, Token};
-use crate::client::{Client, ENDPOINTS_DEFAULT};
 use crate::output::style::OutputFormat;
 
 pub(super) const ENDPOINTS_ENV: &str = "STEADFAST_ENDPOINTS";

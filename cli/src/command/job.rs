@@ -1,8 +1,9 @@
 //! `steadfast job`: the backups, streams and standbys that a cluster watches.
 
+use steadfast_client::Client;
+
 use super::error::CliError;
 use super::stderr::print_stderr;
-use crate::client::Client;
 use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\

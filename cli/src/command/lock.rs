@@ -5,16 +5,17 @@ use std::io::Write;
 use std::time::Duration;
 use tokio::time::Instant;
 
+use steadfast_client::Client;
+use steadfast_client::api::session::{Fence, OUTER_FENCES_MAX, SHARED_PERMITS};
+use steadfast_client::lock::LockOptions;
+use steadfast_client::session::Session;
+
 use super::args::{parse_session_ttl, parse_wait_duration};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
 use super::stderr::{print_stderr, progress_bar};
 use super::supervise::open_session;
 use super::supervise::{StopSignals, close_session_after, exit_code_for_signal, run_in_session};
-use crate::api::session::{Fence, OUTER_FENCES_MAX, SHARED_PERMITS};
-use crate::client::Client;
-use crate::client::lock::LockOptions;
-use crate::client::session::Session;
 use crate::output::CliCommandResult;
 use crate::output::sessions::SessionOutput;
 use crate::output::style::TerminalStyle;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal, NodeSummary, survey_until_settled};
+use steadfast_client::{Client, ClientError};
 use tokio::time::{Instant, sleep};
 
 use super::args::{parse_node_id, parse_wait_duration};
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
-use crate::api::health::{ClusterReport, ClusterWaitGoal, NodeSummary, survey_until_settled};
-use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\

@@ -3,12 +3,13 @@
 use std::io::Write;
 use std::process::ExitCode;
 
+use steadfast_client::exit::Exit;
+
 pub use self::error::CliError;
 pub use self::globals::GlobalCliOptions;
 pub use self::import::redis::connection as redis_source;
 pub use self::import::source::decompress_if_gzip;
 use self::stderr::print_stderr;
-use crate::exit::Exit;
 use crate::output::CliCommandResult;
 use crate::output::style::TerminalStyle;
 

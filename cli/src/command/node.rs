@@ -1,13 +1,14 @@
 //! `steadfast node` and `steadfast placement`
 
+use steadfast_client::Client;
+use steadfast_client::membership::Change;
+
 use super::args::parse_node_id;
 use super::change::{AwaitedChangeFlags, ChangeFlags};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
 use super::may_stop::{self, MayStopArgs};
 use super::removal;
-use crate::client::Client;
-use crate::client::membership::Change;
 use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\

@@ -6,15 +6,16 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::pin::pin;
 use std::time::Duration;
 
+use steadfast_client::Client;
+use steadfast_client::api::list::{ListAnswer, PAGE_MAX};
+use steadfast_client::api::watch::{WatchEvent, WatchEventKind};
+use steadfast_client::kv::Consistency;
+use steadfast_client::list::Listing;
+
 use super::args::{parse_etag, parse_key, parse_staleness_ms, parse_timeout};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
 use super::stderr::print_stderr;
-use crate::api::list::{ListAnswer, PAGE_MAX};
-use crate::api::watch::{WatchEvent, WatchEventKind};
-use crate::client::Client;
-use crate::client::kv::Consistency;
-use crate::client::list::Listing;
 use crate::output::data::KeyCommandOutput;
 use crate::output::style::OutputFormat;
 use crate::output::{CliCommandResult, escape};

@@ -5,6 +5,10 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_client::Client;
+use steadfast_client::api::VALUE_BYTES_MAX;
+use steadfast_client::kv::{Condition, Consistency};
+use steadfast_client::session::Session;
 use tokio::time::sleep;
 
 use super::args::{parse_key, parse_session_ttl};
@@ -13,10 +17,6 @@ use super::globals::GlobalCliOptions;
 use super::supervise::open_session;
 use super::supervise::{StopSignals, close_session_after, run_in_session};
 use super::write::read_argument_bytes;
-use crate::api::VALUE_BYTES_MAX;
-use crate::client::Client;
-use crate::client::kv::{Condition, Consistency};
-use crate::client::session::Session;
 use crate::output::CliCommandResult;
 
 /// How often `steadfast register` checks that its key is still there.

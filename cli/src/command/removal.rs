@@ -3,17 +3,17 @@
 use std::net::{ToSocketAddrs, UdpSocket};
 
 use futures_util::future::join_all;
+use steadfast_client::api::cluster::{NodeView, NodesView, REPLICAS_DEFAULT};
+use steadfast_client::api::membership::Already;
+use steadfast_client::api::problem::code;
+use steadfast_client::exit::Exit;
+use steadfast_client::membership::{Change, ChangeOptions};
+use steadfast_client::{Client, ENDPOINTS_DEFAULT};
 
 use super::change::{AwaitedChangeFlags, WholeChange, wait_for_operation};
 use super::error::CliError;
 use super::globals::{ENDPOINTS_ENV, GlobalCliOptions};
 use super::stderr::print_stderr;
-use crate::api::cluster::{NodeView, NodesView, REPLICAS_DEFAULT};
-use crate::api::membership::Already;
-use crate::api::problem::code;
-use crate::client::membership::{Change, ChangeOptions};
-use crate::client::{Client, ENDPOINTS_DEFAULT};
-use crate::exit::Exit;
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use steadfast_client::Client;
+
 use super::args::parse_session_ttl;
 use super::error::CliError;
-use crate::client::Client;
 use crate::output::CliCommandResult;
 use crate::output::sessions::SessionOutput;
 

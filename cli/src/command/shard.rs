@@ -1,14 +1,14 @@
 //! `steadfast shard`, and the commands below it.
 
 use indicatif::ProgressBar;
+use steadfast_client::Client;
+use steadfast_client::api::health::ShardSummary;
+use steadfast_client::membership::Change;
 
 use super::args::{parse_node_id, parse_shard_id};
 use super::change::AwaitedChangeFlags;
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
-use crate::api::health::ShardSummary;
-use crate::client::Client;
-use crate::client::membership::Change;
 use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\

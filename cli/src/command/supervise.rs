@@ -12,6 +12,10 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
+use steadfast_client::api::session::Fence;
+use steadfast_client::lock::Lock;
+use steadfast_client::session::Session;
+use steadfast_client::{Client, ClientError};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::Instant;
 use tokio::time::{sleep, timeout};
@@ -19,10 +23,6 @@ use tokio::time::{sleep, timeout};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
 use super::stderr::print_stderr;
-use crate::api::session::Fence;
-use crate::client::lock::Lock;
-use crate::client::session::Session;
-use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 
 /// The child process is asked to stop when 1/N of its session's TTL is left.

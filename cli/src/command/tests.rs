@@ -3,11 +3,11 @@ use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use clap::Parser;
+use steadfast_client::api::problem::{Outcome, Problem, Retry};
+use steadfast_client::{ClientError, ENDPOINTS_DEFAULT};
 
 use super::args::{parse_etag, parse_key};
 use super::*;
-use crate::api::problem::{Outcome, Problem, Retry};
-use crate::client::{ClientError, ENDPOINTS_DEFAULT};
 use crate::output::style::OutputFormat;
 
 #[derive(Debug, clap::Parser)]

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 
+use steadfast_client::api::users::AclRulesRequest;
+use steadfast_client::exit::Exit;
+use steadfast_client::{Client, ClientError};
+
 use super::acl_lines::AclUser;
 use super::error::CliError;
 use super::redis_source::{RedisSourceConnection, RedisUrl, certificate_advice};
 use super::text;
-use crate::api::users::AclRulesRequest;
-use crate::client::{Client, ClientError};
-use crate::exit::Exit;
 use crate::output::escape::escape_line;
 use crate::output::users::AclCliOutput;
 

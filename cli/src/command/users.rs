@@ -3,12 +3,13 @@
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
+use steadfast_client::Client;
+use steadfast_client::api::users::{RoleRequest, TokenRequest, UserRequest};
+
 use super::error::CliError;
 use super::stderr::print_stderr;
 use super::text;
 use super::user_import::import_users;
-use crate::api::users::{RoleRequest, TokenRequest, UserRequest};
-use crate::client::Client;
 use crate::output::CliCommandResult;
 use crate::output::users::AclCliOutput;
 

@@ -7,17 +7,17 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_client::api::VALUE_BYTES_MAX;
+use steadfast_client::api::many::ManyAnswer;
+use steadfast_client::api::ops::Op;
+use steadfast_client::api::prefix::DeletePrefixAnswer;
+use steadfast_client::api::ttl::Ttl;
+use steadfast_client::kv::Condition;
+use steadfast_client::{Client, incr};
 
 use super::args::{parse_etag, parse_key, parse_ttl};
 use super::error::CliError;
 use super::text;
-use crate::api::VALUE_BYTES_MAX;
-use crate::api::many::ManyAnswer;
-use crate::api::ops::Op;
-use crate::api::prefix::DeletePrefixAnswer;
-use crate::api::ttl::Ttl;
-use crate::client::kv::Condition;
-use crate::client::{Client, incr};
 use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
 use crate::output::sessions::SessionOutput;

@@ -5,13 +5,13 @@
 use std::path::PathBuf;
 
 use serde::Serialize;
+use steadfast_client::api::units::{format_size, format_utc};
 
 use super::escape::escape_line;
 use super::move_check::{MoveFinding, describe_move};
 use super::offline_export::{OfflineExportSummary, UnexportedShard};
 use super::skipped::SkippedImportKeys;
 use super::style::TerminalStyle;
-use crate::api::units::{format_size, format_utc};
 
 /// A standby whose stream runs is never further behind.
 const STALE_MS: u64 = 60_000;

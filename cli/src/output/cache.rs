@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use steadfast_client::api::cache::{CacheView, Rank, TopKey, TopKeys};
+use steadfast_client::api::namespace::{NamespaceStats, NamespacesView};
+use steadfast_client::api::units::{format_exact_size, format_ms};
 
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
-use crate::api::cache::{CacheView, Rank, TopKey, TopKeys};
-use crate::api::namespace::{NamespaceStats, NamespacesView};
-use crate::api::units::{format_exact_size, format_ms};
 
 const MIB: f64 = (1 << 20) as f64;
 

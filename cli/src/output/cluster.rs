@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use steadfast_client::api::cluster::{NodeDetails, NodeState, NodesView, Role};
+use steadfast_client::api::health::{
+    ClusterHealthVerdict, ClusterReport, NodeSummary, OngoingOperationNotice, ShardSummary,
+};
+use steadfast_client::api::units::{format_size, format_time_ago};
+
 use super::escape;
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
-use crate::api::cluster::{NodeDetails, NodeState, NodesView, Role};
-use crate::api::health::{ClusterHealthVerdict, ClusterReport, NodeSummary, OngoingOperationNotice, ShardSummary};
-use crate::api::units::{format_size, format_time_ago};
 
 pub(super) fn write_cluster_health_line(
     report: &ClusterReport,

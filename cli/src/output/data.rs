@@ -4,24 +4,24 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use steadfast_client::api::bulk::ImportAnswer;
+use steadfast_client::api::command::Word;
+use steadfast_client::api::key::from_key64;
+use steadfast_client::api::list::{ListAnswer, ListItem};
+use steadfast_client::api::many::{Item, ItemOutcome, ManyAnswer};
+use steadfast_client::api::ops::{DeleteResult, GetResult, OpResult};
+use steadfast_client::api::prefix::DeletePrefixAnswer;
+use steadfast_client::api::units::format_ms;
+use steadfast_client::command::Commanded;
+use steadfast_client::exit::Exit;
+use steadfast_client::incr::Counted;
+use steadfast_client::txn::Transacted;
 
 use super::escape;
 use super::json::{insert_text_or_base64_field, response_metadata_json};
 use super::skipped::SkippedImportKeys;
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
-use crate::api::bulk::ImportAnswer;
-use crate::api::command::Word;
-use crate::api::key::from_key64;
-use crate::api::list::{ListAnswer, ListItem};
-use crate::api::many::{Item, ItemOutcome, ManyAnswer};
-use crate::api::ops::{DeleteResult, GetResult, OpResult};
-use crate::api::prefix::DeletePrefixAnswer;
-use crate::api::units::format_ms;
-use crate::client::command::Commanded;
-use crate::client::incr::Counted;
-use crate::client::txn::Transacted;
-use crate::exit::Exit;
 
 #[derive(Clone, Debug)]
 pub enum KeyCommandOutput {

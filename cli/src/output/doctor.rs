@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use steadfast_client::api::health::{Examination, Severity};
+use steadfast_client::api::units::format_count;
+use steadfast_client::exit::Exit;
 
 use super::escape::escape_line;
 use super::style::TerminalStyle;
-use crate::api::health::{Examination, Severity};
-use crate::api::units::format_count;
-use crate::exit::Exit;
 
 /// The column at which the text of a finding starts.
 const INDENT: usize = 10;
@@ -121,7 +121,7 @@ fn wrap(text: &str, indent: usize, style: TerminalStyle) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::health::{CheckResult, Finding};
+    use steadfast_client::api::health::{CheckResult, Finding};
 
     #[test]
     fn doctor_report_fits_the_terminal_and_exits_with_10_only_if_serious() {

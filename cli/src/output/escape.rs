@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
 
-use crate::api::escape::is_terminal_control;
-pub use crate::api::escape::{escape_controls_keep_newlines, escape_line};
+use steadfast_client::api::escape::is_terminal_control;
+
+pub use steadfast_client::api::escape::{escape_controls_keep_newlines, escape_line};
 
 /// Writes lines of JSON. For a terminal it also escapes the controls that JSON allows in strings.
 #[derive(Debug)]

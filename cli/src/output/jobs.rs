@@ -1,9 +1,10 @@
 //! The table of a cluster's backups, streams and standbys.
 
+use steadfast_client::api::jobs::{JobKind, JobView, JobsView};
+use steadfast_client::api::units::{format_largest_unit, format_ms, format_utc};
+
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
-use crate::api::jobs::{JobKind, JobView, JobsView};
-use crate::api::units::{format_largest_unit, format_ms, format_utc};
 
 /// What all but the place and the instant take.
 const OTHER_COLUMNS_WIDTH: usize = 52;

@@ -1,9 +1,8 @@
 //! Parts that the JSON of several results has.
 
 use serde_json::{Value, json};
-
-use crate::api::key::{Shown, shown};
-use crate::client::kv::Facts;
+use steadfast_client::api::key::{Shown, shown};
+use steadfast_client::kv::Facts;
 
 /// Returns a response's metadata as JSON. Revisions are strings: JSON readers lose digits of large numbers.
 pub(super) fn response_metadata_json(facts: &Facts) -> Value {

@@ -4,13 +4,13 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use steadfast_client::api::membership::{Already, Kind, Operation, Plan, PlannedChange, PlannedMemory, State};
+use steadfast_client::api::units::{format_count, format_elapsed, format_size, format_utc};
+use steadfast_client::exit::Exit;
+use steadfast_client::membership::Change;
 
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
-use crate::api::membership::{Already, Kind, Operation, Plan, PlannedChange, PlannedMemory, State};
-use crate::api::units::{format_count, format_elapsed, format_size, format_utc};
-use crate::client::membership::Change;
-use crate::exit::Exit;
 
 #[derive(Clone, Debug)]
 pub enum MembershipCliOutput {

@@ -4,7 +4,15 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use steadfast_client::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
+use steadfast_client::api::health::{ClusterHealthVerdict, ClusterReport, ClusterWaitGoal, ShardSummary};
+use steadfast_client::api::jobs::JobsView;
+use steadfast_client::api::membership::FinishedUpgrade;
+use steadfast_client::api::namespace::NamespacesView;
 pub use steadfast_client::api::skipped;
+use steadfast_client::api::units::{duration_to_ms, format_ms};
+use steadfast_client::exit::Exit;
+use steadfast_client::kv::{Deleted, Read, Stored};
 
 use self::cache::{CacheStatsReport, TopKeysReport};
 use self::data::KeyCommandOutput;
@@ -12,14 +20,6 @@ use self::json::{insert_text_or_base64_field, response_metadata_json};
 use self::membership::MembershipCliOutput;
 use self::offline_export::OfflineExportSummary;
 use self::style::{OutputFormat, TerminalStyle};
-use crate::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
-use crate::api::health::{ClusterHealthVerdict, ClusterReport, ClusterWaitGoal, ShardSummary};
-use crate::api::jobs::JobsView;
-use crate::api::membership::FinishedUpgrade;
-use crate::api::namespace::NamespacesView;
-use crate::api::units::{duration_to_ms, format_ms};
-use crate::client::kv::{Deleted, Read, Stored};
-use crate::exit::Exit;
 
 pub mod backup;
 pub(crate) mod cache;

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Serialize;
+use steadfast_client::api::units::{format_age, format_utc};
+use steadfast_client::exit::Exit;
 
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
-use crate::api::units::{format_age, format_utc};
-use crate::exit::Exit;
 
 /// The summary of an export that read data directories instead of a running cluster.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -1,12 +1,12 @@
 //! Sessions, locks, leaders and sequential keys.
 
 use serde_json::{Value, json};
+use steadfast_client::api::session::{ClaimView, ListedLock, LockView, SHARED_PERMITS, SequentialKey, SessionView};
+use steadfast_client::api::units::format_ms;
 
 use super::escape::escape_line;
 use super::style::TerminalStyle;
 use super::table::{or_dash, table_fitted_to_width};
-use crate::api::session::{ClaimView, ListedLock, LockView, SHARED_PERMITS, SequentialKey, SessionView};
-use crate::api::units::format_ms;
 
 #[derive(Clone, Debug)]
 pub enum SessionOutput {

@@ -1,10 +1,10 @@
 //! Tables that fit the terminal's width.
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+use steadfast_client::kv::Read;
 
 use super::escape;
 use super::style::TerminalStyle;
-use crate::client::kv::Read;
 
 /// Fewest columns of a table: the first two and the last.
 const COLUMNS_MIN: usize = 3;

@@ -11,11 +11,12 @@
 
 use std::io::{self, Write};
 
+use steadfast_client::api::cluster::Role;
+use steadfast_client::api::health::{ClusterReport, NodeSummary, ShardSummary};
+use steadfast_client::api::units::format_time_ago;
+
 use super::cluster::write_cluster_health_line;
 use super::style::TerminalStyle;
-use crate::api::cluster::Role;
-use crate::api::health::{ClusterReport, NodeSummary, ShardSummary};
-use crate::api::units::format_time_ago;
 
 const WIDTH_DEFAULT: usize = 80;
 /// The width of the column with the age of each node's report.

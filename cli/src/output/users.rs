@@ -1,11 +1,11 @@
 //! Users, roles and new tokens.
 
 use serde_json::{Value, json};
+use steadfast_client::api::units::format_largest_unit;
+use steadfast_client::api::users::{GrantView, NewToken, TokenView, UserView, UsersView};
 
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
-use crate::api::units::format_largest_unit;
-use crate::api::users::{GrantView, NewToken, TokenView, UserView, UsersView};
 
 #[derive(Clone, Debug)]
 pub enum AclCliOutput {

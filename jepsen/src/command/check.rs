@@ -6,8 +6,8 @@ use std::{fs, io};
 
 use serde::de::DeserializeOwned;
 use steadfast_cli::command::GlobalCliOptions;
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::style::OutputFormat;
+use steadfast_client::exit::Exit;
 
 use super::{JepsenError, print_stderr, print_stdout};
 use crate::checker::{self, CheckerResults, CheckerSettings, CheckerVerdict, CounterExample};

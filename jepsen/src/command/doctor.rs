@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use steadfast_cli::command::tool::find_tool_executable;
-use steadfast_cli::exit::Exit;
+use steadfast_client::exit::Exit;
 
 use super::{JepsenError, print_stdout};
 use crate::env::JepsenEnvironmentKind;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use steadfast_cli::command::GlobalCliOptions;
 use steadfast_cli::command::tool::{ToolNotFoundError, write_stdout};
-use steadfast_cli::exit::Exit;
+use steadfast_client::exit::Exit;
 
 use crate::history::ReadHistoryError;
 use crate::run::{TestRunError, folder};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use steadfast_cli::command::GlobalCliOptions;
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::style::OutputFormat;
+use steadfast_client::exit::Exit;
 use tokio::time::Instant;
 
 use super::doctor::detect_harness_setup;

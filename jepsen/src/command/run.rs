@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use steadfast_cli::api::units::parse_ms;
-use steadfast_cli::client::token::Token;
 use steadfast_cli::command::GlobalCliOptions;
-use steadfast_cli::exit::Exit;
+use steadfast_client::api::units::parse_ms;
+use steadfast_client::exit::Exit;
+use steadfast_client::token::Token;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::command::doctor::detect_harness_setup;

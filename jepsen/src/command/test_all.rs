@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::Serialize;
 use steadfast_cli::command::GlobalCliOptions;
-use steadfast_cli::exit::Exit;
 use steadfast_cli::html::escape_html;
 use steadfast_cli::output::style::OutputFormat;
+use steadfast_client::exit::Exit;
 
 use crate::checker::coverage::JepsenCoverageMinimums;
 use crate::checker::{CheckerFinding, CheckerVerdict};

@@ -16,7 +16,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
-use steadfast_cli::client::Client;
+use steadfast_client::Client;
 use tokio::time::Instant;
 
 use crate::env::disk::{CorruptionMethod, CorruptionTarget, corrupt_data_dir};

@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use steadfast_cli::api::slot;
-use steadfast_cli::client::Client;
-use steadfast_cli::client::kv::Condition;
+use steadfast_client::Client;
+use steadfast_client::api::slot;
+use steadfast_client::kv::Condition;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use steadfast_cli::client::Client;
+use steadfast_client::Client;
 use tokio::time::Instant;
 
 use crate::env::disk::{CorruptionMethod, PowerCutLostByteCounts};

@@ -19,10 +19,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use steadfast_cli::api::membership::{Kind, Operation, State};
-use steadfast_cli::client::Client;
-use steadfast_cli::client::membership::Begun;
-use steadfast_cli::client::membership::Change;
+use steadfast_client::Client;
+use steadfast_client::api::membership::{Kind, Operation, State};
+use steadfast_client::membership::Begun;
+use steadfast_client::membership::Change;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::process::Child;
 use std::time::Duration;
 
-use steadfast_cli::client::Client;
+use steadfast_client::Client;
 
 use crate::env::disk::LoopbackTestDisk;
 use crate::env::node::TestNodeProcess;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use steadfast_cli::client::ClientError;
-use steadfast_cli::exit::Exit;
+use steadfast_client::ClientError;
+use steadfast_client::exit::Exit;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::env::system::run_blocking;

@@ -15,12 +15,12 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
-use steadfast_cli::api::command::Word;
-use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::{GetOp, Op, OpResult, PutOp};
-use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
-use steadfast_cli::client::Client;
-use steadfast_cli::client::kv::Facts;
+use steadfast_client::Client;
+use steadfast_client::api::command::Word;
+use steadfast_client::api::number::Exact;
+use steadfast_client::api::ops::{GetOp, Op, OpResult, PutOp};
+use steadfast_client::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
+use steadfast_client::kv::Facts;
 use tokio::task::JoinSet;
 
 use crate::history::{BankAccount, HistoryEventPayload, HistoryEventType, HistoryValue, JepsenOpFunction, ReadMode};
@@ -354,7 +354,7 @@ fn parse_account(text: &str) -> (i64, u64) {
 #[cfg(test)]
 mod tests {
     use rand::SeedableRng;
-    use steadfast_cli::api::slot;
+    use steadfast_client::api::slot;
 
     use super::*;
 

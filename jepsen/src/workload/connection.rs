@@ -17,10 +17,10 @@
 //! and that for memcached's in [`super::memcached`].
 
 use bytes::Bytes;
-use steadfast_cli::api::problem::{Outcome, Problem};
-use steadfast_cli::client::incr::Incr;
-use steadfast_cli::client::kv::{Condition, Consistency, Facts};
-use steadfast_cli::client::{Client, ClientError};
+use steadfast_client::api::problem::{Outcome, Problem};
+use steadfast_client::incr::Incr;
+use steadfast_client::kv::{Condition, Consistency, Facts};
+use steadfast_client::{Client, ClientError};
 
 use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ReadMode};
 use crate::workload::memcached::WorkloadMemcachedConnection;
@@ -209,7 +209,7 @@ pub(super) fn read_mode_from_reply(facts: &Facts) -> Option<ReadMode> {
 
 #[cfg(test)]
 mod tests {
-    use steadfast_cli::api::problem::Retry;
+    use steadfast_client::api::problem::Retry;
 
     use super::*;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rand::RngExt;
-use steadfast_cli::api::ops::{GetOp, Op, OpResult, PutOp};
-use steadfast_cli::api::problem::code;
-use steadfast_cli::api::txn::TxnRequest;
-use steadfast_cli::client::{Client, ClientError};
+use steadfast_client::api::ops::{GetOp, Op, OpResult, PutOp};
+use steadfast_client::api::problem::code;
+use steadfast_client::api::txn::TxnRequest;
+use steadfast_client::{Client, ClientError};
 use tokio::time::sleep;
 
 use crate::history::{HistoryEventPayload, HistoryValue, JepsenOpFunction};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use steadfast_cli::api::session::Fence;
-use steadfast_cli::client::Client;
-use steadfast_cli::client::kv::{Condition, Consistency};
-use steadfast_cli::client::lock::{Lock, LockOptions};
+use steadfast_client::Client;
+use steadfast_client::api::session::Fence;
+use steadfast_client::kv::{Condition, Consistency};
+use steadfast_client::lock::{Lock, LockOptions};
 use tokio::time::sleep;
 
 use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, JepsenOpFunction};

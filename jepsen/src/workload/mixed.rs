@@ -122,7 +122,7 @@ pub(super) async fn read_all_parts(shared: &WorkloadContext) {
 
 #[cfg(test)]
 mod tests {
-    use steadfast_cli::api::slot;
+    use steadfast_client::api::slot;
 
     use super::*;
 

@@ -40,11 +40,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use steadfast_cli::api::slot;
-use steadfast_cli::client::kv::Condition;
-use steadfast_cli::client::token::Token;
-use steadfast_cli::client::{Client, ClientError};
 use steadfast_cli::launch::RedisAddresses;
+use steadfast_client::api::slot;
+use steadfast_client::kv::Condition;
+use steadfast_client::token::Token;
+use steadfast_client::{Client, ClientError};
 use tokio::task::JoinSet;
 
 use crate::history::{HistoryRecorder, ReadMode};

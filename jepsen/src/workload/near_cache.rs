@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use steadfast_cli::client::near::{NearCache, NearCacheOptions};
+use steadfast_client::near::{NearCache, NearCacheOptions};
 use tokio::time::sleep;
 
 use crate::history::{HistoryEventPayload, HistoryValue, JepsenOpFunction, ReadMode};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use steadfast_cli::client::Client;
+use steadfast_client::Client;
 
 use crate::history::{
     Completion, HistoryEventPayload, HistoryEventType, HistoryValue, Invocation, JepsenOpFunction, PendingInvocation,

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rand::RngExt;
-use steadfast_cli::api::list::{ListItem, PAGE_MAX};
-use steadfast_cli::client::list::Listing;
+use steadfast_client::api::list::{ListItem, PAGE_MAX};
+use steadfast_client::list::Listing;
 use tokio::task::JoinSet;
 
 use crate::history::{

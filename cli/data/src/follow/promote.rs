@@ -7,9 +7,9 @@ use steadfast_state::keyspace::checkpoints::PROMOTION_CHECKPOINT;
 
 use steadfast_backup::checkpoint::{Checkpoint, Position, ReplicatorNote};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
+use steadfast_client::exit::Exit;
 
 use super::handover::successor_in;
 use super::replayer::{Ending, Replayer, TAKING_OVER};

@@ -14,12 +14,12 @@ use steadfast_backup::checkpoint::{Checkpoint, Position, ReplicatorNote, StagedF
 use steadfast_backup::format::BackupSummary;
 use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_client::api::backup::NextMarkRequest;
 use steadfast_client::api::problem::code;
 use steadfast_client::api::units::{duration_to_ms, format_size, format_utc};
+use steadfast_client::exit::Exit;
 use steadfast_client::{Client, ClientError};
 use steadfast_state::entry::call::RedisCall;
 use tokio::time::Instant;

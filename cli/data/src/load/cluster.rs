@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_backup::reader::CheckedBackup;
-use steadfast_cli::exit::Exit;
 use steadfast_client::api::problem::code;
+use steadfast_client::exit::Exit;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::limits::TIMEOUT_MAX;
 use steadfast_codec::types::ReleaseVersion;

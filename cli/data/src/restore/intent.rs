@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use steadfast_backup::checkpoint::RestoreIntent;
 use steadfast_backup::format::BackupHeader;
 use steadfast_cli::command::CliError;
-use steadfast_cli::exit::Exit;
+use steadfast_client::exit::Exit;
 use steadfast_state::keyspace::checkpoints::checkpoint_of_intent;
 
 use crate::archive::name::{format_instant, short_id};

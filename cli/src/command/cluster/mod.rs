@@ -2,15 +2,16 @@
 
 use std::path::PathBuf;
 
+use steadfast_client::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, ShardCount, Warning};
+use steadfast_client::api::health::{ClusterReport, survey_until_settled};
+use steadfast_client::api::membership::State;
+use steadfast_client::membership::Change;
+use steadfast_client::{Client, ClientError};
+
 use self::survey::survey_cluster;
 use super::change::{AwaitedChangeFlags, wait_for_operation};
 use super::error::CliError;
 use super::stderr::print_stderr;
-use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, ShardCount, Warning};
-use crate::api::health::{ClusterReport, survey_until_settled};
-use crate::api::membership::State;
-use crate::client::membership::Change;
-use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
 

@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use steadfast_client::api::cluster::{ClusterView, ShardsView};
+use steadfast_client::api::health::{ClusterReport, EndpointStatusResult};
+use steadfast_client::exit::Exit;
+use steadfast_client::{Client, ClientError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
-
-use crate::api::cluster::{ClusterView, ShardsView};
-use crate::api::health::{ClusterReport, EndpointStatusResult};
-use crate::client::{Client, ClientError};
-use crate::exit::Exit;
 
 /// Maximum nodes to ask. A cluster has no more.
 const NODES_MAX: usize = 100;

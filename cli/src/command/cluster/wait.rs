@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
+use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal, EndpointStatusResult};
+use steadfast_client::{Client, ClientError};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::survey::{StatusPollTimeouts, survey_with_timeouts};
-use crate::api::health::{ClusterReport, ClusterWaitGoal, EndpointStatusResult};
-use crate::client::{Client, ClientError};
 use crate::command::args::parse_wait_duration;
 use crate::output::CliCommandResult;
 use crate::output::escape::escape_line;

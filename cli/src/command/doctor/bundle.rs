@@ -10,9 +10,9 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use steadfast_client::api::health::{HealthFacts, NodeFacts};
+use steadfast_client::{Client, ClientError};
 
-use crate::api::health::{HealthFacts, NodeFacts};
-use crate::client::{Client, ClientError};
 use crate::command::error::CliError;
 use crate::output::doctor::DoctorReport;
 

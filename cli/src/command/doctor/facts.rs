@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
+use steadfast_client::api::cluster::{ClusterView, NodesView};
+use steadfast_client::api::health::{ClusterReport, HealthFacts, MissingDiagnostics, NodeFacts, TokenLifetimes};
+use steadfast_client::api::units::duration_to_ms;
+use steadfast_client::api::users::UsersView;
+use steadfast_client::exit::Exit;
+use steadfast_client::{Client, ClientError};
 use tokio::time::Instant;
 
-use crate::api::cluster::{ClusterView, NodesView};
-use crate::api::health::{ClusterReport, HealthFacts, MissingDiagnostics, NodeFacts, TokenLifetimes};
-use crate::api::units::duration_to_ms;
-use crate::api::users::UsersView;
-use crate::client::{Client, ClientError};
 use crate::command::cluster::survey_settled_cluster;
-use crate::exit::Exit;
 
 pub(super) async fn collect(client: &Client) -> Result<HealthFacts, ClientError> {
     let status = survey_settled_cluster(client).await?;

@@ -1,9 +1,10 @@
-//! `steadfast doctor`: collects [`facts`] from every node, and has the [rules](crate::api::health) judge them.
+//! `steadfast doctor`: collects [`facts`] from every node, and has the [rules](steadfast_client::api::health) judge them.
 
 use std::path::PathBuf;
 
+use steadfast_client::Client;
+
 use super::error::CliError;
-use crate::client::Client;
 use crate::output::CliCommandResult;
 use crate::output::doctor::DoctorReport;
 

@@ -6,13 +6,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use steadfast_client::Client;
+use steadfast_client::api::command::Word;
 
 use super::error::unusable_source_error;
 use super::memcached::server::SkippedMemcachedKeys;
 use super::redis::server::RedisScanPosition;
 use super::source::{ImportSource, ImportedCollection};
-use crate::api::command::Word;
-use crate::client::Client;
 use crate::command::error::CliError;
 use crate::output::escape::escape_line;
 

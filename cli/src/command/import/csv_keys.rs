@@ -7,10 +7,10 @@
 use std::io::{self, BufRead, Chain, Read};
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::units::parse_ms;
 
 use super::error::{ImportParseError, LINE_BYTES_MAX};
-use crate::api::bulk::Line;
-use crate::api::units::parse_ms;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const DELIMITERS: &[u8] = b",;\t";

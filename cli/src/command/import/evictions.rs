@@ -4,10 +4,9 @@
 
 use std::time::Duration;
 
+use steadfast_client::Client;
+use steadfast_client::api::cluster::Warning;
 use tokio::time::{Instant, sleep};
-
-use crate::api::cluster::Warning;
-use crate::client::Client;
 
 /// How long a full node may take to evict: it requests evictions from the leaders once a second.
 const EVICTION_DELAY_MAX: Duration = Duration::from_millis(2_500);

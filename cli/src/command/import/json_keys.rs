@@ -6,10 +6,10 @@ use std::io::{BufRead, Read};
 use serde::de::{Error, IgnoredAny, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::units::parse_ms;
 
 use super::error::{ImportParseError, LINE_BYTES_MAX};
-use crate::api::bulk::Line;
-use crate::api::units::parse_ms;
 
 /// Fewest bytes that are read at a time.
 const BLOCK_BYTES: usize = 64 << 10;

@@ -3,12 +3,13 @@
 //! Other collections can take a line twice, but a list would repeat its items. Nor may it be replaced, since a client
 //! may have written to it. So its length and last item must tell which lines have arrived.
 
+use steadfast_client::Client;
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::command::Word;
+use steadfast_client::api::key::parse_text_or_base64;
+
 use super::error::unusable_source_error;
 use super::source::ImportSource;
-use crate::api::bulk::Line;
-use crate::api::command::Word;
-use crate::api::key::parse_text_or_base64;
-use crate::client::Client;
 use crate::command::error::CliError;
 use crate::output::escape::escape_line;
 

@@ -4,8 +4,9 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
-use crate::api::bulk::Line;
-use crate::api::key::parse_text_or_base64;
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::key::parse_text_or_base64;
+
 use crate::command::error::CliError;
 use crate::output::escape::escape_line;
 

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 
 use flate2::Crc;
 use indicatif::ProgressBar;
+use steadfast_client::api::bulk::{ImportAnswer, ImportPart, Line};
+use steadfast_client::{Client, ClientError};
 
 use self::checkpoint::{ImportCheckpoint, ImportCheckpointFile};
 use self::error::unusable_source_error;
@@ -23,8 +25,6 @@ use self::source::{GZIP_MAGIC, ImportSource, decompress_if_gzip};
 use super::error::CliError;
 use super::stderr::{print_stderr, progress_bar};
 use super::text;
-use crate::api::bulk::{ImportAnswer, ImportPart, Line};
-use crate::client::{Client, ClientError};
 use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
 

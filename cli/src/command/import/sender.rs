@@ -10,15 +10,15 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use steadfast_client::api::bulk::{ImportAnswer, ImportDoubts, ImportPart, ImportResend, Line};
+use steadfast_client::api::key::parse_text_or_base64;
+use steadfast_client::api::problem::Outcome;
+use steadfast_client::exit::Exit;
+use steadfast_client::{Client, ClientError};
 
 use super::checkpoint::{ImportCheckpointFile, LinesInFlight};
-use crate::api::bulk::{ImportAnswer, ImportDoubts, ImportPart, ImportResend, Line};
-use crate::api::key::parse_text_or_base64;
-use crate::api::problem::Outcome;
-use crate::client::{Client, ClientError};
 use crate::command::error::CliError;
 use crate::command::stderr::print_stderr;
-use crate::exit::Exit;
 use crate::output::escape::escape_line;
 
 const REMOVED_WARNING: &str = "warning: these keys were in flight, have been removed since, and stay away:";

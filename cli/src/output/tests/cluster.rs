@@ -1,11 +1,12 @@
 //! What is printed about nodes and shards.
 
-use super::*;
-use crate::api::cluster::{
+use steadfast_client::api::cluster::{
     ClusterView, NodeDetails, NodeState, NodeView, NodesView, Position, Role, ShardView, Unreachable,
 };
-use crate::api::health::survey_until_settled;
-use crate::api::health::{ClusterHealthVerdict, EndpointStatusResult};
+use steadfast_client::api::health::survey_until_settled;
+use steadfast_client::api::health::{ClusterHealthVerdict, EndpointStatusResult};
+
+use super::*;
 
 /// What node `node` of three says: shard s is led by node s mod 3 + 1.
 fn cluster_view(node: u32, shards: u32) -> ClusterView {

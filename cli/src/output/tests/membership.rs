@@ -1,6 +1,7 @@
+use steadfast_client::api::membership::{Already, Blocked, Kind, Operation, Plan, PlannedChange, State};
+use steadfast_client::membership::Change;
+
 use super::*;
-use crate::api::membership::{Already, Blocked, Kind, Operation, Plan, PlannedChange, State};
-use crate::client::membership::Change;
 use crate::output::membership::MembershipCliOutput;
 
 fn render_table(output: &CliCommandResult) -> String {

@@ -1,17 +1,17 @@
 use bytes::Bytes;
+use steadfast_client::api::command::Word;
+use steadfast_client::api::incr::IncrAnswer;
+use steadfast_client::api::list::{ListAnswer, ListItem};
+use steadfast_client::api::many::{Item, ItemOutcome, ManyAnswer};
+use steadfast_client::api::number::Exact;
+use steadfast_client::api::ops::{DeleteResult, GetResult, OpResult};
+use steadfast_client::api::txn::TxnAnswer;
+use steadfast_client::command::Commanded;
+use steadfast_client::incr::Counted;
+use steadfast_client::kv::{Facts, Found};
+use steadfast_client::txn::Transacted;
 
 use super::*;
-use crate::api::command::Word;
-use crate::api::incr::IncrAnswer;
-use crate::api::list::{ListAnswer, ListItem};
-use crate::api::many::{Item, ItemOutcome, ManyAnswer};
-use crate::api::number::Exact;
-use crate::api::ops::{DeleteResult, GetResult, OpResult};
-use crate::api::txn::TxnAnswer;
-use crate::client::command::Commanded;
-use crate::client::incr::Counted;
-use crate::client::kv::{Facts, Found};
-use crate::client::txn::Transacted;
 
 mod cluster;
 mod membership;

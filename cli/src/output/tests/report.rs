@@ -1,9 +1,10 @@
-use crate::api::cluster::{
+use steadfast_client::api::cluster::{
     ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardDetails, ShardView, ShardsView, Unreachable,
     Warning,
 };
-use crate::api::health::{ClusterHealthVerdict, ClusterReport, EndpointStatusResult};
-use crate::exit::Exit;
+use steadfast_client::api::health::{ClusterHealthVerdict, ClusterReport, EndpointStatusResult};
+use steadfast_client::exit::Exit;
+
 use crate::output::CliCommandResult;
 
 /// The view of `node` in a cluster of three, of which it hears those in `hears`.

@@ -24,10 +24,10 @@ use std::time::{Duration, Instant};
 
 use steadfast_backup::checkpoint::{Checkpoint, MasterPosition, Position};
 use steadfast_cli::command::CliError;
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::units::{duration_to_ms, format_size};
+use steadfast_client::exit::Exit;
 use steadfast_codec::CollectMap;
 use steadfast_codec::types::{Database, Key};
 use steadfast_service::admin::follow::FollowRequest;

@@ -3,8 +3,8 @@
 use std::io;
 
 use steadfast_cli::command::CliError;
-use steadfast_cli::exit::Exit;
 use steadfast_client::api::units::format_size;
+use steadfast_client::exit::Exit;
 
 use crate::load::cluster::LoadError;
 

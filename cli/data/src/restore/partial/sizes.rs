@@ -1,11 +1,11 @@
 //! The sizes of the keys that a partial restore replaces or deletes, for a user who is no administrator.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use steadfast_cli::exit::Exit;
 use steadfast_client::api::backup::KeySizesRequest;
 use steadfast_client::api::command::Word;
 use steadfast_client::api::key::to_key64;
 use steadfast_client::api::many::ITEMS_MAX;
+use steadfast_client::exit::Exit;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;

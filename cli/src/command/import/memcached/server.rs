@@ -11,12 +11,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::units::duration_to_ms;
 use tokio::time::Instant;
 
 use super::connection::{MemcachedSourceConnection, quote_reply, server_io_error, unexpected_reply_error};
 use super::key_list::{ListedMemcachedKey, MemcachedKeyList};
-use crate::api::bulk::Line;
-use crate::api::units::duration_to_ms;
 use crate::command::error::CliError;
 use crate::command::import::limits::{TTL_MS_MAX, VALUE_BYTES_MAX};
 use crate::memcached_text::{MemcachedValueHeader, parse_number};

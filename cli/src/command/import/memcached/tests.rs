@@ -4,9 +4,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::{fs, thread};
 
+use steadfast_client::api::bulk::Line;
+
 use super::connection::MemcachedUrl;
 use super::server::MemcachedServer;
-use crate::api::bulk::Line;
 use crate::command::error::CliError;
 use crate::command::import::limits::VALUE_BYTES_MAX;
 use crate::command::import::socket::REPLY_TIMEOUT;

@@ -6,15 +6,15 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use steadfast_client::api::KEY_BYTES_MAX;
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::command::Word;
 use steadfast_rdb::{
     CollectionKind, RdbCollectionItem, RdbPendingEntry, RdbScore, RdbStreamId, RdbStreamMetadata,
     malformed_collection_error,
 };
 
 use super::key::RedisValue;
-use crate::api::KEY_BYTES_MAX;
-use crate::api::bulk::Line;
-use crate::api::command::Word;
 use crate::command::import::limits::VALUE_BYTES_MAX;
 
 /// Memory limit for one collection, and the overhead counted per element.

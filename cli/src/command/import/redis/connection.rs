@@ -10,10 +10,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use reqwest::Url;
 use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
+use steadfast_client::tls::{Tls, TlsError};
 use steadfast_rdb::StringHead;
 
 use super::verifier::config_for;
-use crate::client::tls::{Tls, TlsError};
 use crate::command::error::CliError;
 use crate::command::import::limits::VALUE_BYTES_MAX;
 use crate::command::import::socket::{SourceSocket, SourceSocketAddress};

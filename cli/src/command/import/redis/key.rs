@@ -1,9 +1,9 @@
 //! A key of Redis, and the import lines that it becomes.
 
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::{DATABASES, LONG_KEY_BYTES_MAX};
 use steadfast_rdb::StringHead;
 
-use crate::api::bulk::Line;
-use crate::api::{DATABASES, LONG_KEY_BYTES_MAX};
 use crate::command::import::limits::VALUE_BYTES_MAX;
 use crate::output::skipped::SkippedImportKeys;
 

@@ -1,10 +1,10 @@
 //! The function libraries of a Redis source.
 
+use steadfast_client::api::command::Word;
+use steadfast_client::api::library::LibraryRequest;
+use steadfast_client::{Client, ClientError};
 use steadfast_rdb::StringHead;
 
-use crate::api::command::Word;
-use crate::api::library::LibraryRequest;
-use crate::client::{Client, ClientError};
 use crate::output::escape::escape_line;
 use crate::output::skipped::SkippedImportKeys;
 

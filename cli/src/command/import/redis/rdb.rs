@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::io::{self, BufReader, ErrorKind, Read};
 
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::slot;
 use steadfast_rdb::{
     DumpPayload, RdbCollectionEncoding, RdbFileReader, RdbKeyValueEntry, RdbRecord, RdbStringLimits, RdbValueStart,
     malformed_collection_error,
@@ -11,8 +13,6 @@ use steadfast_rdb::{
 use super::collection::RdbCollectionConverter;
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::libraries::SourceLibraries;
-use crate::api::bulk::Line;
-use crate::api::slot;
 use crate::command::import::limits::VALUE_BYTES_MAX;
 use crate::output::skipped::SkippedImportKeys;
 

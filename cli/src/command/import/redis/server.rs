@@ -9,6 +9,8 @@ use std::io;
 
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
+use steadfast_client::api::bulk::Line;
+use steadfast_client::api::{DATABASES, LONG_KEY_BYTES_MAX};
 use steadfast_rdb::StringHead;
 use steadfast_rdb::functions::decode_libraries;
 
@@ -19,8 +21,6 @@ use super::connection::{
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::libraries::{LIBRARIES_BYTES_MAX, SourceLibraries};
 use super::rdb::decode_dumped_collection;
-use crate::api::bulk::Line;
-use crate::api::{DATABASES, LONG_KEY_BYTES_MAX};
 use crate::command::error::CliError;
 use crate::command::import::limits::TTL_MS_MAX;
 use crate::command::import::merge::MergedDatabases;

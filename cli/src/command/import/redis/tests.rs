@@ -3,11 +3,11 @@ use std::net::TcpListener;
 use std::thread::{self, JoinHandle};
 
 use indicatif::ProgressBar;
+use steadfast_client::api::bulk::Line;
 
 use super::connection::{RedisReplyToken, RedisSourceConnection};
 use super::rdb::{RdbImportSource, decode_dumped_collection};
 use super::server::{RedisScanPosition, RedisServerScanner};
-use crate::api::bulk::Line;
 use crate::command::import::checkpoint::{ImportCheckpoint, ImportCheckpointFile};
 use crate::command::import::socket::SourceSocket;
 use crate::command::import::source::ImportSource;

@@ -7,8 +7,7 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
-
-use crate::client::tls::{Tls, provider};
+use steadfast_client::tls::{Tls, provider};
 
 #[derive(Debug)]
 struct RedisVerifier {
