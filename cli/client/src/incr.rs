@@ -59,27 +59,7 @@ impl Client {
             ttl: Ttl(step.ttl).text(),
             renew_ttl: step.renew_ttl,
         };
-        self.send_increment(key, &request, condition).await
-    }
-
-    /// The name of [`Self::incr`] in version 0.1, with a time to live that is text.
-    #[deprecated(note = "it is called `incr`, as in requests and commands")]
-    pub async fn increment(
-        &self,
-        key: &[u8],
-        request: &IncrRequest,
-        condition: &Condition,
-    ) -> Result<Counted, ClientError> {
-        self.send_increment(key, request, condition).await
-    }
-
-    async fn send_increment(
-        &self,
-        key: &[u8],
-        request: &IncrRequest,
-        condition: &Condition,
-    ) -> Result<Counted, ClientError> {
-        let call = ApiRequest::post_json(key::target_at(PATH, key), request);
+        let call = ApiRequest::post_json(key::target_at(PATH, key), &request);
         let headers = [call.headers.clone(), condition.to_headers()].concat();
         let answer = self.send_routed(key, ApiRequest { headers, ..call }.writing(vec![key.to_vec()])).await?;
         Ok(Counted { answer: answer.parse_json(true)?, facts: Facts::from_headers(&answer.headers) })

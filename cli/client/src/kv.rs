@@ -86,11 +86,6 @@ pub enum Consistency {
     },
 }
 
-// A type alias, unlike a re-export, can warn of deprecation, but only a re-export lets variants be
-// imported.
-#[deprecated(note = "it is called `Consistency`, as in requests and commands")]
-pub use Consistency as Level;
-
 /// What must hold for a key before it is changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Condition {

@@ -26,12 +26,6 @@ impl Client {
         };
         Ok(Transacted { answer: answer.parse_json(true)?, facts: Facts::from_headers(&answer.headers) })
     }
-
-    /// The name of [`Self::txn`] in version 0.1.
-    #[deprecated(note = "it is called `txn`, as in requests and commands")]
-    pub async fn transact(&self, request: &TxnRequest) -> Result<Transacted, ClientError> {
-        self.txn(request).await
-    }
 }
 
 /// Returns the first key that a transaction names, if it can be read.

@@ -11,7 +11,6 @@ use steadfast_client::api::VALUE_BYTES_MAX;
 use steadfast_client::api::many::ManyAnswer;
 use steadfast_client::api::ops::Op;
 use steadfast_client::api::prefix::DeletePrefixAnswer;
-use steadfast_client::api::ttl::Ttl;
 use steadfast_client::kv::Condition;
 use steadfast_client::{Client, incr};
 
@@ -75,11 +74,11 @@ impl PutCliArgs {
             read_argument_bytes(&self.value, VALUE_BYTES_MAX, "a value")?
         };
         if self.sequential {
-            let stored = client.put_sequential(&key, value, Ttl(self.ttl)).await?;
+            let stored = client.put_sequential(&key, value, self.ttl).await?;
             return Ok(CliCommandResult::Sessions(SessionOutput::Sequential(stored)));
         }
         let condition = condition_from_flags(self.if_etag, self.if_absent);
-        let stored = client.put(&key, value, Ttl(self.ttl), &condition).await?;
+        let stored = client.put(&key, value, self.ttl, &condition).await?;
         Ok(CliCommandResult::Stored { key, stored })
     }
 }

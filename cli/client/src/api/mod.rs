@@ -11,7 +11,6 @@ pub mod cluster;
 pub mod command;
 pub mod dev;
 pub mod diagnostics;
-pub mod duration;
 pub mod escape;
 pub mod header;
 pub mod health;

@@ -6,7 +6,7 @@ use super::units::format_ms;
 
 /// How long a key lives; `None`: until it is deleted.
 ///
-/// Calls take a [`Duration`] or `None` in its place, and this where a variable has one of the two.
+/// Calls take a [`Duration`] or an `Option` of one in its place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ttl(pub Option<Duration>);
 
@@ -24,10 +24,9 @@ impl From<Duration> for Ttl {
     }
 }
 
-/// Accepts `None`, and milliseconds as in version 0.1. Being the only `Option` impl lets the
-/// compiler infer a bare `None`.
-impl From<Option<u64>> for Ttl {
-    fn from(ms: Option<u64>) -> Self {
-        Self(ms.map(Duration::from_millis))
+/// This is the only conversion from an `Option`, so that the compiler infers the type of a bare `None`.
+impl From<Option<Duration>> for Ttl {
+    fn from(ttl: Option<Duration>) -> Self {
+        Self(ttl)
     }
 }

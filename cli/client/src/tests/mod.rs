@@ -22,7 +22,6 @@ mod init;
 mod lock;
 mod near;
 mod route;
-mod version_0_1;
 
 /// A mock node reads one request per connection, sends its response, and closes. It answers
 /// readiness probes itself and does not count them.
@@ -376,7 +375,7 @@ async fn leader_transfer_errors_map_to_their_cli_exit_codes() {
     assert_eq!(error.exit(), Exit::OutcomeUnknown);
 }
 
-/// Every non-deprecated call is in `examples/every_call.rs`, which a test runs against a cluster.
+/// Every documented call is in `examples/every_call.rs`, which a test runs against a cluster.
 #[test]
 fn every_public_client_method_appears_in_the_example() {
     let example = include_str!("../../examples/every_call.rs");
@@ -388,13 +387,13 @@ fn every_public_client_method_appears_in_the_example() {
             continue;
         }
         let text = std::fs::read_to_string(path).expect("text");
-        let mut old = false;
+        let mut is_hidden = false;
         for line in text.lines() {
-            old |= ["#[deprecated", "#[doc(hidden)]"].iter().any(|mark| line.trim_start().starts_with(mark));
+            is_hidden |= line.trim_start().starts_with("#[doc(hidden)]");
             let Some((_, rest)) = line.split_once("pub async fn ") else { continue };
             let name = rest.split(['(', '<']).next().expect("split gives one");
-            assert!(old || example.contains(&format!(".{name}(")), "{name} has no example");
-            old = false;
+            assert!(is_hidden || example.contains(&format!(".{name}(")), "{name} has no example");
+            is_hidden = false;
             calls += 1;
         }
     }
@@ -406,7 +405,7 @@ async fn client_sends_a_ttl_as_a_duration_string() {
     let node = spawn_mock_node(STORED).await;
     let client = test_client(&[&node.endpoint]);
     for (ttl, asked) in [(60_000_000, "1m"), (1_500_000, "1500ms"), (1, "1ms")] {
-        let ttl = Duration::from_micros(ttl);
+        let ttl = Some(Duration::from_micros(ttl));
         client.put(b"k", "v".into(), ttl, &Condition::Always).await.expect("it is stored");
         let heard = node.last_request();
         assert!(heard.starts_with(&format!("PUT /v1/kv/k?ttl={asked}&")), "{heard}");
