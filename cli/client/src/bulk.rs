@@ -10,7 +10,7 @@ use super::answer::{header_number, read_limited_body};
 use super::error::root_cause;
 use super::kv::Consistency;
 use super::{ApiRequest, ApiResponse, Client, ClientError, RESPONSE_GRACE, SyncBoxFuture, append_query_parameter};
-use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, ImportPart, ImportResend, NDJSON, ResentImportAnswer};
+use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, ImportPart, ImportResend, NDJSON};
 use crate::api::header;
 use crate::api::key::to_key64;
 
@@ -125,7 +125,7 @@ impl Client {
         first_line: u64,
         resend: ImportResend<'_>,
         part: ImportPart,
-    ) -> Result<ResentImportAnswer, ClientError> {
+    ) -> Result<ImportAnswer, ClientError> {
         let call = import_request(import_target(first_line, resend.if_absent), lines)
             .with_header(header::IMPORT_SINCE, resend.revisions)
             .with_header(header::IMPORT_IN_DOUBT, if resend.stores_undecided { "store" } else { "skip" });

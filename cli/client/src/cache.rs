@@ -30,6 +30,7 @@ pub struct Caching {
 
 /// The result of a read that may grant a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Leased {
     /// The value, if there is one, and the response metadata.
     pub read: Read,

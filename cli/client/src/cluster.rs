@@ -6,7 +6,7 @@ use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
 use super::{ApiRequest, Client, ClientError};
-use crate::api::cache::{CacheView, CacheViewWithShards, Rank, TopKeys};
+use crate::api::cache::{CacheView, Rank, TopKeys};
 use crate::api::cluster::{
     ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardCount, ShardHash, ShardsView, SnapshotAnswer,
     TransferAnswer, TransferRequest, Version, Warning,
@@ -98,12 +98,6 @@ impl Client {
     /// Returns the cache statistics of a node, which any other node passes on.
     #[doc(hidden)]
     pub async fn cache_stats_of_node(&self, node: u32) -> Result<CacheView, ClientError> {
-        Ok(self.cache_stats_with_shards(node).await?.view)
-    }
-
-    /// Like [`Self::cache_stats_of_node`], with the namespaces' bytes in each shard.
-    #[doc(hidden)]
-    pub async fn cache_stats_with_shards(&self, node: u32) -> Result<CacheViewWithShards, ClientError> {
         self.send(ApiRequest::get_node_local(format!("/v1/cache?node={node}"))).await?.parse_json(false)
     }
 

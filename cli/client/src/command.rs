@@ -7,6 +7,7 @@ use crate::api::library::{self, LibraryAnswer, LibraryRequest};
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Commanded {
     /// The command's reply.
     pub result: Word,

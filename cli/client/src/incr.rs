@@ -28,6 +28,7 @@ pub struct Incr {
 
 /// The result of an increment.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Counted {
     /// The sum, and the version that it has.
     pub answer: IncrAnswer,

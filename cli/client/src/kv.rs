@@ -16,6 +16,7 @@ use crate::api::{header, key};
 
 /// What a read found, and the response metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Read {
     /// The value and its version, if the key exists.
     pub found: Option<Found>,
@@ -25,6 +26,7 @@ pub struct Read {
 
 /// A value and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Found {
     /// The value.
     pub value: Bytes,
@@ -38,6 +40,7 @@ pub struct Found {
 
 /// Response metadata: which replica answered, and how current it was.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Facts {
     /// The shard of the key.
     pub shard: u32,
@@ -61,6 +64,7 @@ pub struct Facts {
 
 /// A key's current state, as reported with a failed condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Current {
     /// Its version; `None`: there is no such key.
     pub revision: Option<u64>,
@@ -100,6 +104,7 @@ pub enum Condition {
 
 /// A value that was stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Stored {
     /// Whether there was no such key before.
     pub created: bool,
@@ -115,6 +120,7 @@ pub struct Stored {
 
 /// A key that is gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Deleted {
     /// Whether the key existed before the deletion.
     pub existed: bool,

@@ -7,6 +7,7 @@ use crate::api::txn::{PATH, TxnAnswer, TxnRequest};
 
 /// A transaction that was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Transacted {
     /// The transaction's result.
     pub answer: TxnAnswer,

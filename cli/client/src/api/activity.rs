@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The response to `GET /v1/activity`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ActivityView {
     /// The node's clock, in Unix milliseconds.
     pub now_ms: u64,
@@ -23,6 +24,7 @@ pub struct ActivityView {
 
 /// One interval of one node. Counts add up across nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ActivitySample {
     /// When the interval ended, in Unix milliseconds: a multiple of its length.
     pub at_ms: u64,
@@ -57,6 +59,7 @@ pub struct ActivitySample {
 
 /// The beginning or end of an outage, which is of a peer or of the majority of some shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Outage {
     /// When the node noticed it, in Unix milliseconds.
     pub at_ms: u64,
@@ -70,6 +73,7 @@ pub struct Outage {
 
 /// A change of a shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Election {
     /// When the node learnt of it, in Unix milliseconds.
     pub at_ms: u64,
@@ -83,6 +87,7 @@ pub struct Election {
 
 /// What a node's correctness probe has seen since the node started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ProbeView {
     /// Whether it runs.
     pub enabled: bool,
@@ -112,6 +117,7 @@ pub enum ClientProtocol {
 
 /// The response to `GET /v1/clients`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ClientsView {
     /// The node's open connections.
     pub total: u64,
@@ -121,6 +127,7 @@ pub struct ClientsView {
 
 /// A connection. Over HTTP, the user is that of the last request, the command is its route, and the database is null.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ClientView {
     /// What it speaks.
     pub protocol: ClientProtocol,
@@ -142,6 +149,7 @@ pub struct ClientView {
 
 /// The response to `GET /v1/slowlog`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SlowlogView {
     /// The node's latest slow requests, newest first.
     pub requests: Vec<SlowRequest>,
@@ -149,6 +157,7 @@ pub struct SlowlogView {
 
 /// A request that took 10 ms or more, or on a Redis port `slowlog-log-slower-than`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SlowRequest {
     /// When it ended, in Unix milliseconds.
     pub at_ms: u64,

@@ -59,6 +59,7 @@ pub struct CheckRestoreRequest {
 
 /// A cluster whose settings admit all keys of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct RestoreTarget {
     /// Why a restore cannot start now, such as that the cluster is not empty.
     pub obstacle: Option<String>,
@@ -80,6 +81,7 @@ pub struct KeySizesRequest {
 
 /// How much room some keys would make.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct KeySizes {
     /// What each key counts against `memory_max` and quotas, or 0 if it is missing.
     pub bytes: Vec<u64>,
@@ -101,6 +103,7 @@ pub struct StartRestoreRequest {
 
 /// A restore that has started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct StartedRestore {
     /// What its imports and its last step must name.
     pub attempt: u64,
@@ -108,6 +111,7 @@ pub struct StartedRestore {
 
 /// The cluster has no unfinished restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct AbandonedRestore {
     /// Whether it had one.
     pub abandoned: bool,

@@ -154,7 +154,8 @@ pub struct End {
 }
 
 /// The result of an import that ran without error.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ImportAnswer {
     /// The number of the last line. All lines up to it were processed.
     pub lines: u64,
@@ -169,22 +170,17 @@ pub struct ImportAnswer {
     /// Whether the last key was skipped, so its continuation lines must be skipped too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passed_over: bool,
-}
-
-/// The result of an import that may have been sent before.
-#[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ResentImportAnswer {
-    #[serde(flatten)]
-    pub answer: ImportAnswer,
-    /// `None`: the cluster has not looked for newer writes.
+    /// What a resent import has left out. `None`: the cluster has not looked for newer writes.
+    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     pub doubts: Option<ImportDoubts>,
 }
 
 /// The names of the keys that a resent import has left out, for people to read.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ImportDoubts {
     /// They have come and gone since the first attempt began.
     pub removed: Vec<String>,

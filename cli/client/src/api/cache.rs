@@ -9,6 +9,7 @@ use super::namespace::NamespaceStats;
 
 /// The response to `GET /v1/cache/prefixes`. Sum over all nodes for cluster totals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PrefixTotalsView {
     /// The data shards that the node leads, and has counted.
     pub shards: Vec<u32>,
@@ -18,6 +19,7 @@ pub struct PrefixTotalsView {
 
 /// The keys with one prefix, including those that have expired and are yet to be removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PrefixTotals {
     /// Their number.
     pub keys: u64,
@@ -27,6 +29,7 @@ pub struct PrefixTotals {
 
 /// The response to `GET /v1/cache`: one node's statistics. Sum over all nodes for cluster totals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct CacheView {
     /// The eviction policy.
     pub policy: String,
@@ -49,16 +52,10 @@ pub struct CacheView {
     /// Statistics per namespace, by name.
     #[serde(default)]
     pub namespaces: BTreeMap<String, NamespaceStats>,
-}
-
-/// A [`CacheView`] with what a user's restore needs besides.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CacheViewWithShards {
-    #[serde(flatten)]
-    pub view: CacheView,
-    /// What each of the node's replicas holds of each namespace, by the namespace's name and the shard's id. Since 0.6.
+    /// What each of the node's replicas holds of each namespace, by the namespace's name and the shard's id.
+    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
     pub namespace_bytes_by_shard: BTreeMap<String, BTreeMap<u32, u64>>,
 }
 
@@ -74,6 +71,7 @@ pub enum Rank {
 
 /// The response to `GET /v1/cache/keys`: keys in the shards one node leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TopKeys {
     /// The top keys, highest first.
     pub keys: Vec<TopKey>,
@@ -81,6 +79,7 @@ pub struct TopKeys {
 
 /// A ranked key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TopKey {
     /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]

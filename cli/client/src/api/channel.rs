@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// A message was published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PublishAnswer {
     /// Matching subscriptions on this node. Other nodes are not counted.
     pub local_subscribers: usize,
@@ -12,6 +13,7 @@ pub struct PublishAnswer {
 
 /// One event of a subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ChannelEvent {
     /// What happened.
     #[serde(rename = "type")]

@@ -59,6 +59,7 @@ fn default_replica_count() -> u32 {
 
 /// The response: 201 if this call bootstrapped the cluster, 200 if an earlier one did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct InitAnswer {
     /// The cluster ID, in hexadecimal.
     pub cluster: String,
@@ -101,6 +102,7 @@ pub const ADVANCING_WORK: &str = "; the node is ";
 ///
 /// Each fact has its own age, which shows when a node has lost its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ClusterView {
     /// The cluster ID, in hexadecimal. Null if the node is uninitialised.
     pub cluster: Option<String>,
@@ -140,6 +142,7 @@ pub struct ClusterView {
 
 /// A range of slots, and the shard that has their keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardSlots {
     /// The shard.
     pub shard: u32,
@@ -149,6 +152,7 @@ pub struct ShardSlots {
 
 /// A condition that costs writes or data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Warning {
     /// Its kind, such as `memory-full`. Later releases may add others.
     pub code: String,
@@ -204,6 +208,7 @@ impl fmt::Display for Warning {
 
 /// One node's view of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NodeView {
     /// Its id.
     pub id: u32,
@@ -241,6 +246,7 @@ impl NodeView {
 
 /// The response to `GET /v1/cluster/nodes`: one node's local view of all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NodesView {
     /// The cluster ID, in hexadecimal. Null if the responding node is uninitialised.
     pub cluster: Option<String>,
@@ -254,6 +260,7 @@ pub struct NodesView {
 
 /// A node and its last status report. Nodes report every second.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NodeDetails {
     /// Its identity and last contact.
     #[serde(flatten)]
@@ -280,6 +287,7 @@ pub struct NodeDetails {
 
 /// The response to `GET /v1/cluster/shards`: one node's local view of all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardsView {
     /// The cluster ID, in hexadecimal. Null if the responding node is uninitialised.
     pub cluster: Option<String>,
@@ -293,6 +301,7 @@ pub struct ShardsView {
 
 /// A shard, as reported by the nodes that host it. Nodes report every second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardDetails {
     /// Its id.
     pub id: u32,
@@ -304,6 +313,7 @@ pub struct ShardDetails {
 
 /// A node's last report on one of its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ReplicaDetails {
     /// The node.
     pub node: u32,
@@ -338,6 +348,7 @@ pub enum NodeState {
 
 /// Why a node cannot reach another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Unreachable {
     /// Milliseconds since the first failed attempt.
     pub for_ms: u64,
@@ -347,6 +358,7 @@ pub struct Unreachable {
 
 /// One node's view of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardView {
     /// Its id.
     pub id: u32,
@@ -372,6 +384,7 @@ pub struct ShardView {
 
 /// A position in a shard's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Position {
     /// Counts from 0.
     pub index: u64,
@@ -397,6 +410,7 @@ pub enum Role {
 
 /// The response to `GET /v1/shards/{id}/hash`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardHash {
     /// The shard.
     pub shard: u32,
@@ -417,6 +431,7 @@ pub struct TransferRequest {
 
 /// The response: 200 once that node is the leader, even if it already was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TransferAnswer {
     /// The shard.
     pub shard: u32,
@@ -426,6 +441,7 @@ pub struct TransferAnswer {
 
 /// The response to `POST /v1/shards/{id}/snapshot`, once the snapshot is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SnapshotAnswer {
     /// The shard.
     pub shard: u32,
@@ -437,6 +453,7 @@ pub struct SnapshotAnswer {
 
 /// The response to `GET /v1/version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Version {
     /// The node's software version.
     pub version: String,

@@ -20,6 +20,7 @@ pub struct CommandRequest(#[schemars(length(min = 1))] pub Vec<Word>);
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct CommandAnswer {
     /// The reply; null for nil.
     pub result: Word,

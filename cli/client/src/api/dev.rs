@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The response to the routes under `/v1/dev/nodes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct DevNodesView {
     /// Ordered by ID.
     pub nodes: Vec<DevNodeView>,
@@ -12,6 +13,7 @@ pub struct DevNodesView {
 
 /// One node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct DevNodeView {
     /// The node's ID.
     pub id: u32,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The response to `GET /v1/diagnostics`: one node's facts about itself and its machine. It has no secrets, keys or
 /// values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Diagnostics {
     /// Its wall clock, in Unix milliseconds.
     pub now_ms: u64,
@@ -48,6 +49,7 @@ pub struct Diagnostics {
 
 /// A machine. Fields are null where the system does not say.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MachineFacts {
     /// The kernel's random boot ID: equal for nodes on one machine, even in different containers.
     pub boot_id: Option<String>,
@@ -61,6 +63,7 @@ pub struct MachineFacts {
 
 /// The latency of recent `fdatasync` calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SyncLatency {
     /// How many were measured: the latest, up to 512.
     pub count: u64,
@@ -72,6 +75,7 @@ pub struct SyncLatency {
 
 /// A mounted file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MountFacts {
     /// Its mount point.
     pub path: String,
@@ -83,6 +87,7 @@ pub struct MountFacts {
 
 /// A node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct DiskFacts {
     /// Free bytes.
     pub free_bytes: u64,
@@ -98,6 +103,7 @@ pub struct DiskFacts {
 
 /// A node's file descriptors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct FileFacts {
     /// How many are open. Null if the system does not say.
     pub open: Option<u64>,
@@ -109,6 +115,7 @@ pub struct FileFacts {
 
 /// A node's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MemoryFacts {
     /// The resident size of the process.
     pub resident_bytes: u64,
@@ -128,6 +135,7 @@ pub struct MemoryFacts {
 
 /// The round trip to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PeerRoundTrip {
     /// The peer.
     pub node: u32,
@@ -139,6 +147,7 @@ pub struct PeerRoundTrip {
 
 /// Values for the settings of these names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TimerSettings {
     /// The heartbeat interval.
     pub heartbeat_ms: u64,

@@ -35,6 +35,7 @@ pub struct IncrRequest {
 
 /// The result of an increment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct IncrAnswer {
     /// The new value.
     pub value: Exact<i64>,

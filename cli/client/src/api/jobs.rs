@@ -46,6 +46,7 @@ pub struct JobReportRequest {
 
 /// The response to `GET /v1/jobs`, and to changes of jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct JobsView {
     /// The jobs, by ascending id.
     pub jobs: Vec<JobView>,
@@ -53,6 +54,7 @@ pub struct JobsView {
 
 /// A job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct JobView {
     /// Its id.
     pub id: u64,

@@ -21,6 +21,7 @@ pub struct LibraryRequest {
 
 /// The result of loading a library.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LibraryAnswer {
     /// Its name.
     pub name: String,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The response to `GET /v1/limits`. Each name includes its unit. Exceeding a limit causes an
 /// error, not queueing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Limits {
     /// Maximum key size.
     pub key_bytes_max: u64,

@@ -10,6 +10,7 @@ pub const PAGE_MAX: u32 = 1_000;
 
 /// A page of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ListAnswer {
     /// The keys, in ascending byte order.
     pub items: Vec<ListItem>,
@@ -22,6 +23,7 @@ pub struct ListAnswer {
 
 /// A key in a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ListItem {
     /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,6 +50,7 @@ pub struct ListItem {
 
 /// A shard that a page comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ListedShard {
     /// The shard ID.
     pub shard: u32,

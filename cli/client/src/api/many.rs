@@ -45,6 +45,7 @@ pub struct BatchRequest {
 
 /// The result of each item, in request order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ManyAnswer {
     /// The results.
     pub results: Vec<Item>,
@@ -52,6 +53,7 @@ pub struct ManyAnswer {
 
 /// The result of one item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Item {
     /// The HTTP status it would have had as a single request.
     pub status: u16,
@@ -85,6 +87,7 @@ pub enum ItemOutcome {
 
 /// Why an item was not executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ItemProblem {
     /// The machine-readable error code.
     pub code: String,

@@ -25,6 +25,7 @@ pub struct JoinRequest {
 
 /// The plan for a change. Returned with `dry_run=true`, or if there is nothing to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Plan {
     /// The cluster map version it is based on. Send it as `plan` to have the change refused if the
     /// cluster has changed since.
@@ -52,6 +53,7 @@ pub struct Plan {
 
 /// The data on one node, before and after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PlannedMemory {
     /// The node. A new node has the ID that it would get.
     pub node: u32,
@@ -65,6 +67,7 @@ pub struct PlannedMemory {
 
 /// The requested change is already done or in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Already {
     /// The current state.
     pub why: String,
@@ -74,6 +77,7 @@ pub struct Already {
 
 /// A planned change of a shard's membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PlannedChange {
     /// The shard.
     pub shard: u32,
@@ -92,6 +96,7 @@ pub struct PlannedChange {
 
 /// A shard that blocks a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Blocked {
     /// The shard.
     pub shard: u32,
@@ -101,6 +106,7 @@ pub struct Blocked {
 
 /// The `unsafe-change` error, with the full plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Unsafe {
     /// The standard error fields.
     #[serde(flatten)]
@@ -111,6 +117,7 @@ pub struct Unsafe {
 
 /// The response to `GET /v1/operations`: recent administrative operations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Operations {
     /// Those of the kinds that release 0.3 has, oldest first.
     pub operations: Vec<Operation>,
@@ -139,6 +146,7 @@ impl FromIterator<Operation> for Operations {
 
 /// An administrative operation and its progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Operation {
     /// Its ID: the cluster map version at which it started.
     pub id: u64,
@@ -326,6 +334,7 @@ pub struct MergeRequest {
 
 /// The response to `POST /v1/cluster/finish-upgrade`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct FinishedUpgrade {
     /// The release whose features are enabled, such as `0.3`.
     pub release: String,

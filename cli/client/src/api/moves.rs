@@ -44,6 +44,7 @@ pub enum LoginVerdict {
 
 /// A cluster, as the clients of a Redis would find it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MoveTarget {
     /// The verdict on each login, in the order of the request.
     pub logins: Vec<LoginVerdict>,

@@ -31,6 +31,7 @@ pub struct NamespaceRequest {
 
 /// The response to `GET /v1/namespaces`, and to changes of namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NamespacesView {
     /// The namespaces, by name.
     pub namespaces: BTreeMap<String, NamespaceView>,
@@ -38,6 +39,7 @@ pub struct NamespacesView {
 
 /// The settings of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NamespaceView {
     /// The key prefix, followed by `*`.
     pub prefix: String,
@@ -53,6 +55,7 @@ pub struct NamespaceView {
 
 /// A namespace's statistics. Sum over all nodes for cluster totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NamespaceStats {
     /// Read hits since the node started.
     pub hits: u64,

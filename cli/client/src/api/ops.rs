@@ -213,6 +213,7 @@ pub enum OpResult {
 
 /// The result of a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct GetResult {
     /// Whether the key exists. If not, the other fields are absent.
     pub found: bool,
@@ -232,6 +233,7 @@ pub struct GetResult {
 
 /// The result of a put.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PutResult {
     /// Whether the key was created.
     pub created: bool,
@@ -244,6 +246,7 @@ pub struct PutResult {
 
 /// The result of a delete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct DeleteResult {
     /// Whether the key existed.
     pub existed: bool,
@@ -251,6 +254,7 @@ pub struct DeleteResult {
 
 /// The result of an increment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct IncrResult {
     /// The new value.
     pub value: Exact<i64>,

@@ -26,6 +26,7 @@ pub struct DeletePrefixRequest {
 
 /// The result of a deletion by prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct DeletePrefixAnswer {
     /// The number of keys deleted.
     pub deleted: u64,

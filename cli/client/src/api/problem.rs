@@ -98,6 +98,7 @@ pub mod code {
 
 /// An error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Problem {
     /// The machine-readable error code.
     pub code: String,
@@ -150,6 +151,7 @@ pub fn without_error_number(message: &str) -> &str {
 
 /// A shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Leader {
     /// The node's id.
     pub id: u32,

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The response to `GET /v1/routing`: one node's local routing table. It is only a hint: shards
 /// reject misrouted requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Routing {
     /// The cluster ID, in hexadecimal. Null if the node is uninitialised.
     pub cluster: Option<String>,
@@ -22,6 +23,7 @@ pub struct Routing {
 
 /// A node's client address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Node {
     /// Its id.
     pub id: u32,
@@ -31,6 +33,7 @@ pub struct Node {
 
 /// Routing information for a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Shard {
     /// Its id.
     pub id: u32,

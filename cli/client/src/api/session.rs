@@ -19,6 +19,7 @@ pub const SHARED_PERMITS: u16 = 1_000;
 
 /// A session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SessionView {
     /// Its id.
     pub id: u64,
@@ -39,6 +40,7 @@ pub struct SessionView {
 
 /// A sequential key that was stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SequentialKey {
     /// The prefix and 16 digits, if that is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,6 +54,7 @@ pub struct SequentialKey {
 
 /// An event of an election's stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ObserveEvent {
     /// What it says.
     #[serde(rename = "type")]
@@ -80,6 +83,7 @@ pub enum ObserveEventKind {
 
 /// A page of sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SessionsView {
     /// Up to 100, by id. Ask for those after the last one until there are none.
     pub sessions: Vec<SessionView>,
@@ -87,6 +91,7 @@ pub struct SessionsView {
 
 /// A lock that was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LockGrant {
     /// The fencing token: greater than that of any earlier grant.
     pub fence: u64,
@@ -94,6 +99,7 @@ pub struct LockGrant {
 
 /// A lock's holders and its queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LockView {
     /// Up to 100 of the sessions that hold it, oldest first.
     pub holders: Vec<ClaimView>,
@@ -107,6 +113,7 @@ pub struct LockView {
 
 /// A page of the locks that are held.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct LocksView {
     /// Up to 100, by name. Ask for those after the last one until there are none.
     pub locks: Vec<ListedLock>,
@@ -114,6 +121,7 @@ pub struct LocksView {
 
 /// A lock that is held.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ListedLock {
     /// Its name.
     pub name: String,
@@ -125,6 +133,7 @@ pub struct ListedLock {
 
 /// A session that holds a lock or waits for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ClaimView {
     /// The session.
     pub session: u64,

@@ -59,6 +59,7 @@ pub struct TxnCondition {
 
 /// The result of an executed transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TxnAnswer {
     /// Whether all conditions held, so that `then` ran.
     pub succeeded: bool,

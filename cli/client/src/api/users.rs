@@ -60,6 +60,7 @@ pub struct TokenRequest {
 
 /// A new token. It cannot be retrieved again.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NewToken {
     /// The secret.
     pub token: String,
@@ -67,6 +68,7 @@ pub struct NewToken {
 
 /// The response to `GET /v1/users`, and to changes of users and roles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct UsersView {
     /// Whether the node has a token. If not, unauthenticated clients have full access.
     pub login_required: bool,
@@ -78,6 +80,7 @@ pub struct UsersView {
 
 /// A user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct UserView {
     /// Whether it may log in.
     pub enabled: bool,
@@ -93,6 +96,7 @@ pub struct UserView {
 
 /// A token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TokenView {
     /// Its name.
     pub name: String,
@@ -102,6 +106,7 @@ pub struct TokenView {
 
 /// What a role allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct GrantView {
     /// Whether it allows everything.
     pub admin: bool,
@@ -151,6 +156,7 @@ impl fmt::Debug for NewToken {
 
 /// The response to `GET /v1/whoami`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Identity {
     /// Who has logged in. Null where no login is required.
     pub user: Option<String>,

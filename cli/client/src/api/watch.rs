@@ -13,6 +13,7 @@ pub const CHANGES_PATH: &str = "/v1/changes";
 
 /// The keys that have changed between a position and the arrival of the request, as a quorum has confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ChangesAnswer {
     /// The keys, in base64url.
     pub keys64: Vec<String>,
@@ -24,6 +25,7 @@ pub struct ChangesAnswer {
 
 /// One event of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct WatchEvent {
     /// What happened.
     #[serde(rename = "type")]

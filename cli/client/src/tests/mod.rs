@@ -400,6 +400,31 @@ fn every_public_client_method_appears_in_the_example() {
     assert!(20 < calls, "the calls were found: {calls}");
 }
 
+/// A request refuses unknown fields, and users write an export's manifest themselves. All other wire types are responses.
+#[test]
+fn every_response_may_gain_fields() {
+    let mut folders = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api")];
+    let mut responses = 0;
+    while let Some(folder) = folders.pop() {
+        for file in std::fs::read_dir(folder).expect("the sources are there") {
+            let path = file.expect("a file").path();
+            if path.is_dir() {
+                folders.push(path);
+                continue;
+            }
+            for item in std::fs::read_to_string(path).expect("text").split("\n\n") {
+                let Some((attributes, rest)) = item.split_once("\npub struct ") else { continue };
+                let Some(name) = rest.lines().next().and_then(|line| line.strip_suffix(" {")) else { continue };
+                if attributes.contains("Serialize") && !attributes.contains("deny_unknown") && name != "Manifest" {
+                    assert!(attributes.contains(r#"not(feature = "exhaustive"), non_exhaustive"#), "{name}");
+                    responses += 1;
+                }
+            }
+        }
+    }
+    assert!(50 < responses, "the responses were found: {responses}");
+}
+
 #[tokio::test]
 async fn client_sends_a_ttl_as_a_duration_string() {
     let node = spawn_mock_node(STORED).await;

@@ -160,8 +160,8 @@ impl<'a> PartSender<'a> {
             });
         }
         let resend = ImportResend { revisions: &noted.revisions, if_absent, stores_undecided };
-        let resent = self.client.import_part_again(part, first_line, resend, place).await.map_err(failed)?;
-        let ImportDoubts { removed, undecided } = resent.doubts.unwrap_or_default();
+        let mut resent = self.client.import_part_again(part, first_line, resend, place).await.map_err(failed)?;
+        let ImportDoubts { removed, undecided } = resent.doubts.take().unwrap_or_default();
         print_keys(REMOVED_WARNING, &removed);
         if self.in_doubt.is_none() && !undecided.is_empty() {
             print_keys(UNDECIDED_HEADING, &undecided);
@@ -177,9 +177,9 @@ impl<'a> PartSender<'a> {
             });
         }
         // The cluster counts each key that it has not stored as kept.
-        let kept = resent.answer.kept.saturating_sub((removed.len() + undecided.len()) as u64);
+        let kept = resent.kept.saturating_sub((removed.len() + undecided.len()) as u64);
         self.left_out.extend(undecided);
-        Ok(Ok(ImportAnswer { kept, ..resent.answer }))
+        Ok(Ok(ImportAnswer { kept, ..resent }))
     }
 
     fn warn_of_upgrade(&mut self) {

@@ -38,6 +38,7 @@ mod verdict;
 
 /// What `steadfast doctor` concludes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Examination {
     /// Each check, in a fixed order.
     pub checks: Vec<CheckResult>,
@@ -49,6 +50,7 @@ pub struct Examination {
 
 /// The summary of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct CheckResult {
     /// The check's name.
     pub name: &'static str,

@@ -41,6 +41,7 @@ pub struct EndpointStatusResult {
 
 /// The cluster's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ClusterReport {
     /// The verdict in one word.
     pub verdict: ClusterHealthVerdict,
@@ -88,6 +89,7 @@ pub enum ClusterHealthVerdict {
 
 /// A node, by its own view and those of its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NodeSummary {
     /// Its id.
     pub id: u32,
@@ -115,6 +117,7 @@ pub struct NodeSummary {
 
 /// A shard, by the views of its replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardSummary {
     /// Its id.
     pub id: u32,
@@ -142,6 +145,7 @@ pub struct ShardSummary {
 
 /// A replica, as it reports itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ReplicaSummary {
     /// Its role.
     pub role: Role,
@@ -163,6 +167,7 @@ pub struct ReplicaSummary {
 
 /// An endpoint that gave no view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct UnresponsiveEndpoint {
     /// Its address.
     pub endpoint: String,
@@ -470,6 +475,7 @@ pub(super) fn format_shards(shards: &[&ShardSummary]) -> String {
 
 /// A running operation or a standing setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct OngoingOperationNotice {
     /// What is running or in effect.
     pub what: String,

@@ -68,6 +68,7 @@ pub enum Severity {
 
 /// A problem that a health rule has found in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Finding {
     /// The rule's code.
     pub code: String,

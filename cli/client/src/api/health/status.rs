@@ -9,6 +9,7 @@ use super::rule::Scope;
 
 /// The response to `GET /v1/cluster/status`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ClusterStatus {
     /// The node that has asked the others. Null if it is uninitialised.
     pub node: Option<u32>,
@@ -23,6 +24,7 @@ pub struct ClusterStatus {
 
 /// Something that an operator should fix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ClusterProblem {
     /// What is wrong.
     pub what: String,

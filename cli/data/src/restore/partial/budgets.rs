@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::backup::RestoreTarget;
-use steadfast_client::api::cache::CacheViewWithShards;
 use steadfast_client::api::namespace::NamespaceView;
 use steadfast_client::api::routing::Shard;
 use steadfast_client::api::units::format_size;
@@ -100,14 +99,14 @@ impl Budgets {
     pub(super) async fn read_for_user(client: &Client) -> Result<Self, ClientError> {
         let shards = &client.routing_table().await.unwrap_or_default().shards;
         let nodes = BTreeSet::from_iter(shards.iter().flat_map(|shard| shard.replicas.iter().copied()));
-        let stats_of = |node: u32| async move { Some((node, client.cache_stats_with_shards(node).await.ok()?)) };
+        let stats_of = |node: u32| async move { Some((node, client.cache_stats_of_node(node).await.ok()?)) };
         let stats = Vec::from_iter(join_all(nodes.into_iter().map(stats_of)).await.into_iter().flatten());
-        let budgets = stats.iter().filter_map(|(node, CacheViewWithShards { view: it, .. })| {
+        let budgets = stats.iter().filter_map(|(node, it)| {
             Some(Budget::of_node(*node, shards, it.policy != "noeviction", it.memory_bytes_max?, it.memory_bytes))
         });
         let mut all = Self { budgets: budgets.collect(), ..Self::default() };
         for (name, namespace) in visible_namespaces(client).await? {
-            let led_bytes = stats.iter().filter_map(|(_, it)| it.view.namespaces.get(&name)).map(|it| it.bytes).sum();
+            let led_bytes = stats.iter().filter_map(|(_, it)| it.namespaces.get(&name)).map(|it| it.bytes).sum();
             let in_shard = |shard: &Shard| {
                 stats.iter().filter_map(|(_, it)| it.namespace_bytes_by_shard.get(&name)?.get(&shard.id)).max().copied()
             };

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use steadfast_client::api::cache::{CacheView, CacheViewWithShards, PrefixTotals, PrefixTotalsView, TopKey, TopKeys};
+use steadfast_client::api::cache::{CacheView, PrefixTotals, PrefixTotalsView, TopKey, TopKeys};
 use steadfast_client::api::cluster::Eviction;
 use steadfast_client::api::key::from_key64;
 use steadfast_client::api::namespace::NamespaceStats;
@@ -42,9 +42,9 @@ pub(in crate::http) async fn handle_cache_stats(app: &HttpSharedState, uri: &Uri
         evicted: counts.evicted,
         expired: counts.expired,
         namespaces: namespaces.collect_map(),
+        namespace_bytes_by_shard: node.status().namespace_bytes_by_shard(),
     };
-    let namespace_bytes_by_shard = node.status().namespace_bytes_by_shard();
-    Ok(json_response(StatusCode::OK, &CacheViewWithShards { view, namespace_bytes_by_shard }))
+    Ok(json_response(StatusCode::OK, &view))
 }
 
 pub(in crate::http) async fn handle_top_keys(app: &HttpSharedState, uri: &Uri) -> HttpHandlerResult {

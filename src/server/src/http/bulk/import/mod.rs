@@ -21,7 +21,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use steadfast_backup::lines::import::{ImportContent, ImportExpiry, ImportLine, ImportRecord};
 use steadfast_backup::lines::items::ImportItems;
-use steadfast_client::api::bulk::{End, ImportAnswer, ImportPart, NDJSON, ResentImportAnswer};
+use steadfast_client::api::bulk::{End, ImportAnswer, ImportPart, NDJSON};
 use steadfast_client::api::header;
 use steadfast_client::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::types::{Database, Key, KeyError, NodeId, Slot};
@@ -215,7 +215,7 @@ pub(super) async fn run_import(
     if import.lines_read == 0 {
         return Err(ImportFailure { problem: ErrorCode::BadManifest.with_detail("the body is empty"), lines: 0 });
     }
-    let answer = ResentImportAnswer { answer: import.done, doubts: guard.since().map(ShardRevisions::doubts) };
+    let answer = ImportAnswer { doubts: guard.since().map(ShardRevisions::doubts), ..import.done };
     let mut response = json_response(StatusCode::OK, &answer);
     if let RepeatGuard::Unrecorded(why) = guard {
         response.headers_mut().insert(header::IMPORT_UNRECORDED, HeaderValue::from_static(why));
