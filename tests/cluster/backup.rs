@@ -334,6 +334,8 @@ fn restore_splits_automatic_shards_first_if_three_nodes_cannot_hold_the_backup()
     expect(&cluster, 0, &format!("{fix}; steadfast restore all"), (0, "restored 400 keys"));
     expect(&cluster, 3, "steadfast do STRLEN 400", (0, "24000"));
     assert_eq!(cluster.cluster_view(0).expect("it answers")["auto_shards"], true);
+    let listed = cluster.client(0).send("GET", "/v1/operations", &[], b"").expect("it answers").json();
+    assert!(listed["operations"].as_array().expect("a list").iter().any(|it| it["kind"] == "split"), "{listed}");
 }
 
 #[test]

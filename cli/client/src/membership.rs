@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, StatusCode};
+use serde::Deserialize;
 
 use super::{ApiRequest, Client, ClientError, append_query_parameter};
 use crate::api::membership::{
-    Already, FinishedUpgrade, JoinRequest, MergeRequest, OPERATIONS_PATH, Operation, Operations, Plan, ReplicasRequest,
+    Already, FinishedUpgrade, JoinRequest, MergeRequest, OPERATIONS_PATH, Operation, Plan, ReplicasRequest,
     ShardingRequest,
 };
 
@@ -24,6 +25,23 @@ pub enum Begun {
     Now(Operation),
     /// Nothing to start: the change is already done or in progress.
     Already(Already),
+}
+
+/// The [`Operations`](crate::api::membership::Operations) of a node. One of 0.6 lists those of shards apart, and without
+/// them a running split would seem to have ended.
+#[derive(Deserialize)]
+struct ListedOperations {
+    operations: Vec<Operation>,
+    #[serde(default)]
+    shard_operations: Vec<Operation>,
+}
+
+impl ListedOperations {
+    fn into_all(mut self) -> Vec<Operation> {
+        self.operations.append(&mut self.shard_operations);
+        self.operations.sort_by_key(|operation| operation.id);
+        self.operations
+    }
 }
 
 /// A membership change.
@@ -199,13 +217,13 @@ impl Client {
     pub async fn operations(&self) -> Result<Vec<Operation>, ClientError> {
         let response =
             self.send(ApiRequest::get_node_local(OPERATIONS_PATH).with_default_timeout(VIEW_TIMEOUT)).await?;
-        Ok(response.parse_json::<Operations>(false)?.into_all())
+        Ok(response.parse_json::<ListedOperations>(false)?.into_all())
     }
 
     /// Returns the recent operations as known to the node at `endpoint`, which need not be one of the client's own.
     pub async fn operations_at(&self, endpoint: &str) -> Result<Vec<Operation>, ClientError> {
         let call = ApiRequest::get_node_local(OPERATIONS_PATH).with_default_timeout(VIEW_TIMEOUT);
-        Ok(self.fetch_json_from_node::<Operations>(endpoint, call).await?.into_all())
+        Ok(self.fetch_json_from_node::<ListedOperations>(endpoint, call).await?.into_all())
     }
 
     /// Returns how far a membership operation has come.
@@ -248,6 +266,23 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn operations_are_read_from_one_list_and_from_the_two_of_0_6() {
+        let [split, drain] = [(1, "split"), (2, "drain")].map(|(id, kind)| {
+            serde_json::json!({
+                "id": id, "kind": kind, "by": "", "begun_ms": 0, "state": "running",
+                "changes_made": 0, "changes_left": 0, "bytes_left": 0, "warnings": [],
+            })
+        });
+        for body in [
+            serde_json::json!({ "operations": [split, drain] }),
+            serde_json::json!({ "operations": [drain], "shard_operations": [split] }),
+        ] {
+            let all = ListedOperations::deserialize(&body).expect("it is well-formed").into_all();
+            assert_eq!(Vec::from_iter(all.iter().map(|it| it.id)), [1, 2], "{body}");
+        }
+    }
 
     #[test]
     fn client_maps_each_membership_change_to_its_http_request() {

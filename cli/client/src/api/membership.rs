@@ -119,29 +119,8 @@ pub struct Unsafe {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Operations {
-    /// Those of the kinds that release 0.3 has, oldest first.
+    /// The operations, oldest first.
     pub operations: Vec<Operation>,
-    /// Splits, merges and switches between automatic and fixed shards, oldest first. Older clients could not read them.
-    #[serde(default)]
-    pub shard_operations: Vec<Operation>,
-}
-
-impl Operations {
-    /// Returns the operations of both lists, oldest first.
-    pub fn into_all(mut self) -> Vec<Operation> {
-        self.operations.append(&mut self.shard_operations);
-        self.operations.sort_by_key(|operation| operation.id);
-        self.operations
-    }
-}
-
-impl FromIterator<Operation> for Operations {
-    fn from_iter<I: IntoIterator<Item = Operation>>(all: I) -> Self {
-        let is_of_shards =
-            |it: &Operation| matches!(it.kind, Kind::Split | Kind::Merge | Kind::AutoShards | Kind::FixedShards);
-        let (shard_operations, operations) = all.into_iter().partition(is_of_shards);
-        Self { operations, shard_operations }
-    }
 }
 
 /// An administrative operation and its progress.

@@ -1,6 +1,6 @@
 //! What goes over the wire.
 //!
-//! Fields may be added; none is renamed, removed or given another meaning within `/v1`.
+//! Responses may gain fields. A field goes only with an upgrade step, and if the previous release's client can do without it.
 
 pub mod activity;
 pub mod backup;

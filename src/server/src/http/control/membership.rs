@@ -64,8 +64,8 @@ struct MembershipRequestOptions {
 
 pub(in crate::http) fn handle_list_operations(app: &HttpSharedState) -> HttpHandlerResult {
     require_node_in_cluster(&app.node)?;
-    let operations: Operations = app.node.admin().membership_operations().iter().map(operation_to_wire).collect();
-    Ok(json_response(StatusCode::OK, &operations))
+    let operations = app.node.admin().membership_operations().iter().map(operation_to_wire).collect();
+    Ok(json_response(StatusCode::OK, &Operations { operations }))
 }
 
 pub(in crate::http) fn handle_get_operation(

@@ -76,7 +76,7 @@ function nodeTable(nodes, detailsOf) {
 
 async function loadHistory(status) {
   const [listed, events] = await Promise.all([get("/v1/operations"), loadEvents(status)]);
-  return { operations: [...listed.operations, ...(listed.shard_operations ?? [])], ...events };
+  return { operations: listed.operations, ...events };
 }
 
 export function topologyPage({ signal, params, status, me }) {
