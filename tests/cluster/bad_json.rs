@@ -84,7 +84,7 @@ fn bad_json_is_refused_at_every_node_and_changes_nothing() {
     }
     // Node 0 has applied it then, whoever leads.
     cluster.assert_replicas_equal();
-    let mutations = || cluster.nodes[0].metric("steadfast_shard_mutations{shard=\"1\"}");
+    let mutations = || cluster.nodes[0].metric("steadfast_shard_mutations_total{shard=\"1\"}");
     let before = mutations();
     for (target, body, status, code) in malformed_cases().into_iter().chain(state_dependent_cases()) {
         for node in 0..3 {

@@ -103,7 +103,7 @@ fn bad_requests_are_refused_and_change_nothing() {
     cluster.put(0, "k", b"kept");
     // Node 0 has applied it then, whoever leads.
     cluster.assert_replicas_equal();
-    let mutations = cluster.nodes[0].metric("steadfast_shard_mutations{shard=\"1\"}");
+    let mutations = cluster.nodes[0].metric("steadfast_shard_mutations_total{shard=\"1\"}");
     let long = format!("/v1/kv/{}", "k".repeat(1_025));
     for (node, bad) in (0..3).cycle().zip(BAD) {
         println!("{} {} {:?}", bad.method, bad.target, bad.headers);
@@ -119,7 +119,7 @@ fn bad_requests_are_refused_and_change_nothing() {
     assert_eq!((head.status, head.body.len()), (400, 0));
     assert_eq!(cluster.get(2, "k").as_deref(), Some(&b"kept"[..]));
     cluster.assert_replicas_equal();
-    assert_eq!(cluster.nodes[0].metric("steadfast_shard_mutations{shard=\"1\"}"), mutations);
+    assert_eq!(cluster.nodes[0].metric("steadfast_shard_mutations_total{shard=\"1\"}"), mutations);
 }
 
 /// Our header limits apply before those of the HTTP library, which gives no explanation.

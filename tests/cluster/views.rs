@@ -77,13 +77,13 @@ fn healthy_nodes_pass_probes_and_serve_metrics() {
         assert!(plain.text().contains("# TYPE steadfast_shard_mutations_total counter\n"));
         for metrics in ["application/openmetrics-text", "*/*"].map(|it| accepts(it).text()) {
             check_openmetrics(&metrics);
+            assert!(metrics.contains("# TYPE steadfast_shard_mutations counter\n"), "{metrics}");
             assert_eq!(sample_names(&metrics), sample_names(&plain.text()));
         }
         let kinds = ["counter", "gauge", "histogram"];
         for line in accepts("*/*").text().lines().filter(|line| line.starts_with("# TYPE")) {
             assert!(kinds.iter().any(|kind| line.ends_with(kind)), "not in format 0.0.4: {line}");
         }
-        assert_eq!(node.metric("steadfast_shard_mutations{shard=\"1\"}"), 1, "its first name");
     }
 }
 

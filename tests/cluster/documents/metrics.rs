@@ -10,8 +10,6 @@ use crate::redis::{RedisTextClient, open_redis_ports};
 /// Returns a row for each exposed metric: name, kind, labels, help.
 fn metric_rows(exposed: &str) -> impl Iterator<Item = [String; 4]> {
     let helps = exposed.lines().filter_map(|it| it.strip_prefix("# HELP ")?.split_once(' '));
-    // The names that counters had before they ended in `_total` remain only for old dashboards.
-    let helps = helps.filter(|(_, help)| !help.starts_with("The same as "));
     helps.map(|(name, help)| {
         let kind = exposed.lines().find_map(|it| it.strip_prefix(&format!("# TYPE {name} ")));
         let kind = kind.expect("each has a type");

@@ -39,25 +39,6 @@ impl EncodeMetric for PerShardHistograms {
     }
 }
 
-/// Per-shard counts under a name that ends in `_total`. The name without that suffix is a gauge, for compatibility.
-/// OpenMetrics would take both for one counter, so this metric has no type.
-#[derive(Debug)]
-struct PerShardTotals(Vec<(u32, u64)>);
-
-impl EncodeMetric for PerShardTotals {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        for (shard, count) in &self.0 {
-            let label = [("shard", shard.to_string())];
-            encoder.encode_family(&label)?.encode_gauge(count)?;
-        }
-        Ok(())
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Unknown
-    }
-}
-
 impl StatusMonitor {
     pub fn register_fitness_metrics(&self, registry: &mut Registry) {
         let (vitals, impaired) = (self.fitness.own_vitals(), Family::<OneMetricLabel, Gauge>::default());
@@ -187,17 +168,11 @@ impl StatusMonitor {
         });
     }
 
-    /// Registers the shards' counts that only grow: each with the suffix `_total`, and without it as a gauge.
     pub fn register_shard_counters(&self, registry: &mut Registry) {
         let shards = self.replicas.serving();
         let mut count = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
-            let old = PerShardGauges::default();
-            let counts: Vec<_> = shards.iter().map(|it| (it.group().shard.0, value(it))).collect();
-            for (shard, count) in &counts {
-                old.get_or_create(&[("shard", shard.to_string())]).set(clamp_to_i64(*count));
-            }
-            registry.register(format!("{name}_total"), help, PerShardTotals(counts));
-            registry.register(name, format!("The same as {name}_total"), old);
+            let counts = shards.iter().map(|it| (it.group().shard.0, value(it)));
+            registry.register(name, help, labelled_counters("shard", counts));
         };
         count("shard_mutations", "Mutations applied: the shard's revision", &|it| {
             it.read_applied_state().state.revision().0

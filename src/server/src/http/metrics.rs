@@ -8,12 +8,11 @@
 //!   OpenMetrics                    0.0.4
 //!   # TYPE x counter               # TYPE x_total counter
 //!   # TYPE x info                  # TYPE x_info gauge
-//!   # TYPE x unknown               # TYPE x untyped, or counter where x ends in _total
 //!   # UNIT x seconds, # EOF        nothing
 //! ```
 //!
 //! A client that names neither format may parse either, so it gets what both accept: OpenMetrics
-//! without the types `info` and `unknown`. A parser of 0.0.4 takes its counters as untyped.
+//! without the type `info`. A parser of 0.0.4 takes its counters as untyped.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -234,15 +233,11 @@ impl MetricsFormat {
                 help = described.split_once(' ').map_or("", |(_, help)| help);
             } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|typed| typed.split_once(' ')) {
                 let (end, kind) = match kind {
-                    "info" => ("_info", Some("gauge")),
-                    "counter" if !is_common => ("_total", Some("counter")),
-                    "unknown" if is_common => ("", None),
-                    "unknown" if name.ends_with("_total") => ("", Some("counter")),
-                    "unknown" => ("", Some("untyped")),
-                    kind => ("", Some(kind)),
+                    "info" => ("_info", "gauge"),
+                    "counter" if !is_common => ("_total", "counter"),
+                    kind => ("", kind),
                 };
-                writeln!(text, "# HELP {name}{end} {help}")
-                    .and_then(|()| kind.map_or(Ok(()), |it| writeln!(text, "# TYPE {name}{end} {it}")))
+                writeln!(text, "# HELP {name}{end} {help}\n# TYPE {name}{end} {kind}")
                     .expect("a string takes all that is written to it");
             } else if !line.starts_with('#') {
                 text.push_str(line);
@@ -331,9 +326,6 @@ a_total{x=\"# EOF\"} 1
 # HELP b Is.
 # TYPE b info
 b_info{v=\"1\"} 1
-# HELP c_total Old.
-# TYPE c_total unknown
-c_total 2
 # HELP d_seconds Takes.
 # TYPE d_seconds histogram
 # UNIT d_seconds seconds
@@ -347,9 +339,6 @@ a_total{x=\"# EOF\"} 1
 # HELP b_info Is.
 # TYPE b_info gauge
 b_info{v=\"1\"} 1
-# HELP c_total Old.
-# TYPE c_total counter
-c_total 2
 # HELP d_seconds Takes.
 # TYPE d_seconds histogram
 d_seconds_bucket{le=\"+Inf\"} 3
