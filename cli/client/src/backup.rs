@@ -10,10 +10,9 @@ use super::bulk::Export;
 use super::endpoint::parse_endpoint;
 use super::{ApiRequest, Client, ClientError};
 use crate::api::backup::{
-    ABANDON_RESTORE_PATH, AbandonedRestore, BACKUP_PATH, BEGIN_RESTORE_PATH, BeginRestoreRequest, CHANGES_PATH,
-    CHECK_RESTORE_PATH, CheckRestoreRequest, FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest, KEY_SIZES_PATH,
-    KeySizes, KeySizesRequest, NextMarkRequest, RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest,
-    StartedRestore, StoredBackup,
+    ABANDON_RESTORE_PATH, AbandonedRestore, BACKUP_PATH, CHANGES_PATH, CHECK_RESTORE_PATH, CheckRestoreRequest,
+    FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest, KEY_SIZES_PATH, KeySizes, KeySizesRequest, NextMarkRequest,
+    RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use crate::api::bulk::{IMPORT_PATH, ImportAnswer};
 use crate::api::jobs::{self, JobReportRequest, JobsView};
@@ -89,13 +88,6 @@ impl Client {
         self.send(call).await?.parse_json(false)
     }
 
-    /// Starts a restore as release 0.3 did, without an attempt number for its imports to carry. Idempotent.
-    #[doc(hidden)]
-    pub async fn begin_restore(&self, request: &BeginRestoreRequest) -> Result<(), ClientError> {
-        let call = ApiRequest::post_json(BEGIN_RESTORE_PATH.to_owned(), request);
-        self.send(call.with_default_timeout(RESTORE_STEP_TIMEOUT)).await.map(drop)
-    }
-
     /// Checks whether a restore could start.
     #[doc(hidden)]
     pub async fn check_restore(&self, request: &CheckRestoreRequest) -> Result<RestoreTarget, ClientError> {
@@ -103,7 +95,7 @@ impl Client {
         self.send(call.with_default_timeout(RESTORE_CHECK_TIMEOUT)).await?.parse_json(false)
     }
 
-    /// Returns the sizes of keys that the caller may replace or delete. Since 0.6.
+    /// Returns the sizes of keys that the caller may replace or delete.
     #[doc(hidden)]
     pub async fn key_sizes(&self, request: &KeySizesRequest) -> Result<KeySizes, ClientError> {
         let call = ApiRequest::post_json(KEY_SIZES_PATH.to_owned(), request).read_only();

@@ -19,8 +19,6 @@ pub const KEY_SIZES_PATH: &str = "/v1/restore/sizes";
 pub const START_RESTORE_PATH: &str = "/v1/restore/start";
 /// Abandons a restore.
 pub const ABANDON_RESTORE_PATH: &str = "/v1/restore/abandon";
-/// Starts a restore for the `steadfast restore` of release 0.3.
-pub const BEGIN_RESTORE_PATH: &str = "/v1/restore/begin";
 /// Ends a restore, once its keys are imported.
 pub const FINISH_RESTORE_PATH: &str = "/v1/restore/finish";
 
@@ -117,21 +115,6 @@ pub struct AbandonedRestore {
     pub abandoned: bool,
 }
 
-/// What the command of release 0.3 tells a cluster before the keys come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BeginRestoreRequest {
-    /// The file's last checksum.
-    pub backup: u64,
-    /// The memory that its keys take.
-    pub bytes: u64,
-    /// The highest revision of its shards.
-    pub revision: u64,
-    /// The lowest settings that admit all its keys.
-    #[serde(default)]
-    pub needs: RestoreNeeds,
-}
-
 /// The lowest values of three settings that admit all keys of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -152,7 +135,6 @@ pub struct FinishRestoreRequest {
     pub backup: u64,
     /// Its users, libraries, namespaces and eviction policy, encoded as in log entries, in base64url.
     pub settings64: String,
-    /// The attempt that has imported its keys. The command of release 0.3 names none.
-    #[serde(default)]
-    pub attempt: Option<u64>,
+    /// The attempt that has imported its keys.
+    pub attempt: u64,
 }

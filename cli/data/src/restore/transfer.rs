@@ -167,7 +167,7 @@ pub(crate) fn start_request(backup: &CheckedBackup, holder: NonZeroU64) -> Start
 
 pub(crate) fn finish_request(backup: &CheckedBackup, settings: &ClusterSettings, attempt: u64) -> FinishRestoreRequest {
     let settings64 = to_key64(&settings.to_bytes());
-    FinishRestoreRequest { backup: backup.summary.checksum, settings64, attempt: Some(attempt) }
+    FinishRestoreRequest { backup: backup.summary.checksum, settings64, attempt }
 }
 
 impl KeySender<'_> {

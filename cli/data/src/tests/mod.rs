@@ -271,22 +271,6 @@ fn backup_of_release_0_3_with_producers_restores() {
     });
 }
 
-#[test]
-fn only_the_imports_of_release_0_3s_restore_pass_its_cordon() {
-    run_test_without_token(2, async |connection, _| {
-        let (line, begin) = (r#"{"key": "a", "value": "1"}"#, json!({ "backup": 7, "bytes": 0, "revision": 0 }));
-        post(connection, "/v1/restore/begin", begin).await;
-        for (target, status) in [("POST /v1/import?first_line=2", 200), ("POST /v1/import", 503), ("PUT /v1/kv/a", 503)]
-        {
-            assert_eq!(send(connection, target, line).await.0, status, "{target}");
-        }
-        assert_eq!(send(connection, "GET /readyz", "").await.0, 503);
-        post(connection, "/v1/restore/start", json!({ "backup": 7, "revision": 0, "holder": 5, "is_renewal": false }))
-            .await;
-        assert_eq!(send(connection, "POST /v1/import?first_line=2", line).await.0, 503);
-    });
-}
-
 /// A cluster with these shards on one node.
 fn target(shards: u16, memory_bytes_max: u64) -> RestoreTarget {
     let width = Slot::COUNT / shards;

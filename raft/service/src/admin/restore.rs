@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
-use steadfast_codec::types::{Database, GroupId, LogTime, NodeId, Revision, ShardId, Slot};
+use steadfast_codec::types::{Database, GroupId, LogTime, NodeId, Revision, Slot};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, Feature, limits};
 use steadfast_io::transport::bootstrap::MEMORY_LIMIT;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
@@ -106,8 +106,6 @@ pub enum RestoreError {
     OtherBackup(String),
     #[error("this backup has already been restored into the cluster")]
     AlreadyRestored,
-    #[error("the data would take {} MiB on {node}, whose memory_max is {} MiB", .bytes >> 20, .bytes_max >> 20)]
-    TooLarge { node: NodeId, bytes: u64, bytes_max: u64 },
     #[error("no restore of this backup is in progress")]
     NotBegun,
     #[error("the cluster follows another store")]
@@ -119,13 +117,6 @@ pub enum RestoreError {
 }
 
 impl<'a> AdminHandle<'a> {
-    /// Returns the attempt number of a restore begun by release 0.3's command, if such a restore holds the restore
-    /// cordon.
-    pub fn unnamed_restore_attempt(self) -> Option<u64> {
-        let cordon = self.inner.ctx.with_cluster_map(ClusterMap::restore_cordon);
-        (cordon.holder == Some(CordonHolder::UnnamedRestore)).then_some(cordon.number)
-    }
-
     /// Checks, without a change, that [`Self::start_restore`] would accept this backup.
     pub fn check_restore(self, backup: u64, deadline: Instant) -> BoxFuture<'a, Result<(), RestoreError>> {
         Box::pin(async move {
@@ -210,29 +201,6 @@ impl<'a> AdminHandle<'a> {
         })
     }
 
-    /// Starts a restore for release 0.3's command, which knows only the `bytes` of all keys together. Until all nodes
-    /// know restore cordons, the restore has no cordon.
-    pub fn start_unnamed_restore(
-        self,
-        start: RestoreStart,
-        bytes: u64,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<(), RestoreError>> {
-        Box::pin(async move {
-            self.node.require(Feature::Backups, deadline).await?;
-            let table = self.node.settings().routing_table_linearizable(deadline).await?;
-            self.check_empty(table.cluster_map(), start.backup, deadline).await?;
-            self.check_fits(table.cluster_map(), bytes)?;
-            if check_has_cordons(table.cluster_map()).is_ok() {
-                self.start_restore(start, deadline).await?;
-                // The node that gets an import finds the attempt in its own map.
-                self.node.settings().wait_for_map_propagation(deadline).await;
-                return Ok(());
-            }
-            Ok(self.record_start(start, deadline).await?)
-        })
-    }
-
     async fn record_start(self, start: RestoreStart, deadline: Instant) -> Result<(), RequestError> {
         let floor = revision_floor(start.revision, LogTime(self.node.wall_ms()));
         self.send_to_all_data_shards(&MetaCommand::RaiseRevision(floor), deadline).await?;
@@ -246,26 +214,23 @@ impl<'a> AdminHandle<'a> {
     pub fn finish_restore(
         self,
         backup: u64,
-        attempt: Option<u64>,
+        attempt: u64,
         settings: &'a ClusterSettings,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), RestoreError>> {
         Box::pin(async move {
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
             let map = table.cluster_map();
-            let attempt = attempt.or_else(|| self.unnamed_restore_attempt());
-            let Some(record) = map.restore().filter(|it| it.backup == backup) else {
-                return Err(if attempt.is_some() { SUPERSEDED.into() } else { RestoreError::NotBegun });
-            };
+            let record = map.restore().filter(|it| it.backup == backup).ok_or(SUPERSEDED)?;
             if !record.is_complete {
-                let node = self.node.for_restore(attempt);
+                let node = self.node.for_restore(Some(attempt));
                 node.admin().replace_settings(settings, map, deadline).await?;
                 let complete = MetaCommand::Restore(RestoreRecord { backup, is_complete: true });
                 node.settings().commit_meta_command_and_wait(complete, deadline).await?;
             }
             // If this repeats a finish, the cordon is down already, but some shard may not have heard.
-            if let Some(number) = attempt.filter(|attempt| *attempt <= map.restore_cordon().number) {
-                self.replace_cordon(RestoreCordon { number: number + 1, holder: None }, deadline).await?;
+            if attempt <= map.restore_cordon().number {
+                self.replace_cordon(RestoreCordon { number: attempt + 1, holder: None }, deadline).await?;
                 self.node.settings().wait_for_map_propagation(deadline).await;
             }
             Ok(())
@@ -393,21 +358,6 @@ impl<'a> AdminHandle<'a> {
         ];
         let found = counts.into_iter().find(|(count, _)| 0 < *count);
         Ok(found.map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" })))
-    }
-
-    /// Checks that `total_bytes` of keys fit into each node's memory, assuming that they spread evenly over the slots.
-    fn check_fits(self, map: &ClusterMap, total_bytes: u64) -> Result<(), RestoreError> {
-        let data_shards: Vec<_> = map.shards().values().filter(|record| record.group.shard != ShardId::META).collect();
-        for (node, health) in self.inner.monitor.health_of_nodes() {
-            let hosted = data_shards.iter().filter(|it| it.replicas.iter().any(|replica| replica.node() == node));
-            let slots: u64 = hosted.map(|record| record.slot_count()).sum();
-            let bytes = u64::try_from(u128::from(total_bytes) * u128::from(slots) / u128::from(Slot::COUNT))
-                .unwrap_or(u64::MAX);
-            if let Some(bytes_max) = health.memory_bytes_max.filter(|bytes_max| *bytes_max < bytes) {
-                return Err(RestoreError::TooLarge { node, bytes, bytes_max });
-            }
-        }
-        Ok(())
     }
 }
 

@@ -29,7 +29,7 @@ async fn start(host: &SimHost, holder: u64, is_renewal: bool) -> Result<u64, Res
 
 async fn finish(host: &SimHost, attempt: u64) -> Result<(), RestoreError> {
     let settings = ClusterSettings::of(host.node.inner.ctx.routing_table().cluster_map());
-    host.node.admin().finish_restore(BACKUP, Some(attempt), &settings, deadline()).await
+    host.node.admin().finish_restore(BACKUP, attempt, &settings, deadline()).await
 }
 
 async fn push(host: &SimHost, attempt: Option<u64>, key: &str) -> Result<RedisReply, RequestError> {

@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use steadfast_client::api::activity::{ActivityView, ClientsView, SlowlogView};
 use steadfast_client::api::backup::{
-    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, KeySizes, KeySizesRequest,
-    NextMarkRequest, RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
+    AbandonedRestore, CheckRestoreRequest, FinishRestoreRequest, KeySizes, KeySizesRequest, NextMarkRequest,
+    RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::bulk::ImportAnswer;
 use steadfast_client::api::cache::{CacheView, PrefixTotalsView, TopKeys};
@@ -446,10 +446,6 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .summary("Opens a cluster whose restore has not ended, with the keys that it has. Idempotent.")
         .with_backup_step_docs()
         .responses(&[ok_json_response::<AbandonedRestore>("It takes writes.")]),
-    declare_route("POST", "/v1/restore/begin", "beginRestore", call!(backup::begin_restore))
-        .summary("Starts a restore for the command of release 0.3, whose imports name no attempt. Idempotent.")
-        .body(json_body::<BeginRestoreRequest>())
-        .with_backup_step_docs(),
     declare_route("POST", "/v1/restore/finish", "finishRestore", call!(backup::finish_restore))
         .summary("Sets the users and settings of that backup, and opens the cluster. Idempotent.")
         .body(json_body::<FinishRestoreRequest>())

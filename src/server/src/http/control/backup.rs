@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures_util::stream;
 use steadfast_backup::checkpoint::{RestoreIntent, RestorePosition};
 use steadfast_client::api::backup::{
-    AbandonedRestore, BeginRestoreRequest, CheckRestoreRequest, FinishRestoreRequest, KeySizes, KeySizesRequest,
-    NextMarkRequest, RestoreNeeds, RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
+    AbandonedRestore, CheckRestoreRequest, FinishRestoreRequest, KeySizes, KeySizesRequest, NextMarkRequest,
+    RestoreNeeds, RestoreTarget, StartRestoreRequest, StartedRestore, StoredBackup,
 };
 use steadfast_client::api::key::from_key64;
 use steadfast_client::api::many::ITEMS_MAX;
@@ -147,20 +147,6 @@ pub(in crate::http) async fn record_backup(
     let (StoredBackup { taken_at_ms }, deadline) = setting::read_json_request(app, request, EXAMPLE).await?;
     let recorded = app.node.admin().record_backup(LogTime(taken_at_ms), deadline).await;
     no_content(app, recorded.map_err(RestoreError::Request))
-}
-
-pub(in crate::http) async fn begin_restore(
-    app: &HttpSharedState,
-    _: &HttpConnectionContext,
-    request: Request,
-) -> HttpHandlerResult {
-    let (BeginRestoreRequest { backup, bytes, revision, needs }, deadline) =
-        setting::read_json_request(app, request, EXAMPLE).await?;
-    let revision = parse_revision(revision)?;
-    let holder = CordonHolder::UnnamedRestore;
-    check_settings(needs, app.node.tuning())?;
-    let start = RestoreStart { backup, revision, holder, is_renewal: false };
-    no_content(app, app.node.admin().start_unnamed_restore(start, bytes, deadline).await)
 }
 
 pub(in crate::http) async fn check_restore(

@@ -234,10 +234,7 @@ fn handle_for(node: &Node, params: &ImportParams) -> Result<Node, Box<Problem>> 
     if params.restore_attempt.is_some() && !is_admin {
         return Err(ErrorCode::Forbidden.with_detail("a restore takes an administrator"));
     }
-    // This is all that tells the imports of release 0.3's restore from others.
-    let is_unnamed = is_admin && params.first_line == 2 && !params.if_absent;
-    Ok(node
-        .for_restore(params.restore_attempt.or_else(|| node.admin().unnamed_restore_attempt().filter(|_| is_unnamed))))
+    Ok(node.for_restore(params.restore_attempt))
 }
 
 fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, Box<Problem>> {
