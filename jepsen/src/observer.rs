@@ -81,11 +81,7 @@ impl JepsenClusterObserver {
 
     /// Returns the shards that have slots, in their order, by the newest map of any node that responds.
     pub(crate) async fn data_shards(&self) -> Vec<u32> {
-        match self.newest_view().await {
-            // Releases before 0.4 do not name the slots.
-            Some(view) if view.slots.is_empty() => view.shards.iter().map(|it| it.id).filter(|id| *id != 0).collect(),
-            view => view.iter().flat_map(|view| &view.slots).map(|it| it.shard).collect(),
-        }
+        self.newest_view().await.iter().flat_map(|view| &view.slots).map(|it| it.shard).collect()
     }
 
     /// Returns the node that leads a shard: of several that say so the one in the highest term.

@@ -7,8 +7,8 @@ use steadfast_client::api::cluster::{ClusterView, NodeDetails, NodeState, NodeVi
 use steadfast_client::api::diagnostics::{Diagnostics, MountFacts, PeerRoundTrip, SyncLatency, TimerSettings};
 use steadfast_client::api::health::Severity::{self, Note, Serious, Warning as Warn};
 use steadfast_client::api::health::{
-    CHECKS, ClusterReport, EndpointStatusResult, Finding, FollowedSource, HealthFacts, MissingDiagnostics, NodeFacts,
-    NodeHealth, PortFacts, Scope, TableUsage, TokenLifetimes,
+    CHECKS, ClusterReport, EndpointStatusResult, Finding, FollowedSource, HealthFacts, NodeFacts, NodeHealth,
+    PortFacts, Scope, TableUsage, TokenLifetimes,
 };
 use steadfast_client::api::jobs::JobsView;
 
@@ -246,8 +246,7 @@ const PROVOCATIONS: &[Provocation] = &[
         fail_to_dial_node_2(it, 9_000);
     }),
     ("endpoint-unreachable", Warn, "n2 at https://db2:7301", |it| drop(it.nodes.remove(1))),
-    ("no-diagnostics", Note, "n2: version", |it| it.nodes[1].diagnostics = Err(MissingDiagnostics::OldRelease)),
-    ("no-diagnostics", Warn, "n2: late", |it| it.nodes[1].diagnostics = Err(MissingDiagnostics::Failed("late".into()))),
+    ("no-diagnostics", Warn, "n2: late", |it| it.nodes[1].diagnostics = Err("late".into())),
     ("timers-too-short", Warn, "n2: 150 ms to n1, with election_ms_min = 400", |it| round_trip(it, 150)),
     ("timers-too-short", Serious, "200 ms", |it| round_trip(it, 200)),
     ("clock-skew", Warn, "n2: 2.0 s ahead of", |it| node_2(it).now_ms += 2_005),
@@ -289,7 +288,6 @@ const PROVOCATIONS: &[Provocation] = &[
     ("unauthenticated", Warn, "n2", |it| node_2(it).unauthenticated = true),
     ("no-users", Note, "there are no users", |it| it.tokens = TokenLifetimes::without_users()),
     ("versions-differ", Warn, "0.2.0 on n2; 0.3.0 on n1, n3", |it| it.nodes[1].view.version = "0.2.0".into()),
-    ("upgrade-held", Warn, "n2: started with", |it| node_2(it).holds_upgrade = true),
     ("unoptimised-build", Warn, "n2", |it| node_2(it).unoptimised = true),
     ("settings-differ", Warn, "election_ms_min = 400 on n1, n3; 900 on n2", |it| set(it, "election_ms_min", "900")),
     ("single-copy", Warn, "one replica of s1", |it| it.status.shards[1].voters = vec![1]),

@@ -89,7 +89,6 @@ impl Client {
     /// After an error for which [`ClientError::import_lines`] returns a line, all lines up to that line are imported.
     pub async fn import(&self, lines: Bytes, first_line: u64, if_absent: bool) -> Result<ImportAnswer, ClientError> {
         let mut call = import_request(import_target(first_line, if_absent), lines);
-        // The client never repeats it by itself, because releases before 0.6 ignore the key.
         if let Some(key) = &self.idempotency_key {
             call = call.with_header(header::IDEMPOTENCY_KEY, key);
         }
@@ -108,13 +107,15 @@ impl Client {
         self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
     }
 
-    /// Returns the shards' present revisions, for [`Client::import_part_again`]. `None`: the cluster is too old.
+    /// Returns the shards' present revisions, for [`Client::import_part_again`].
     #[doc(hidden)]
-    pub async fn revisions_for_import(&self) -> Result<Option<String>, ClientError> {
-        // Every release takes a blank line, except in place of the manifest.
+    pub async fn revisions_for_import(&self) -> Result<String, ClientError> {
+        // A blank line stores nothing, but cannot stand in place of the manifest.
         let call = import_request(import_target(3, false), Bytes::from_static(b"\n"));
         let answer = self.send(ApiRequest { mutates: false, ..call }.with_header(header::IMPORT_SINCE, "now")).await?;
-        Ok(answer.headers.get(header::IMPORT_SINCE).and_then(|it| it.to_str().ok()).map(str::to_owned))
+        let revisions = answer.headers.get(header::IMPORT_SINCE).and_then(|it| it.to_str().ok()).map(str::to_owned);
+        let why = "named no revisions of its shards".to_owned();
+        revisions.ok_or(ClientError::Strange { endpoint: answer.endpoint, why, mutates: false })
     }
 
     /// Like [`Client::import_part`], but keeps the keys that have been written since it was first sent.

@@ -23,7 +23,7 @@ const INIT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for a node's background scan of its keys.
 const TOP_KEYS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the request for a snapshot waits: the server's longest timeout, since nodes before 0.6 cannot be asked again.
+/// How long the request for a snapshot waits: the server's longest timeout.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
@@ -131,11 +131,7 @@ impl Client {
             && self.timeout.is_none()
         {
             show(&problem.detail);
-            match self.fetch_json_from_node(endpoint, ApiRequest::get_node_local(&target)).await {
-                // A node before 0.6 lacks the route.
-                Err(ClientError::Problem { problem, .. }) if problem.status == 405 => break,
-                polled => outcome = polled,
-            }
+            outcome = self.fetch_json_from_node(endpoint, ApiRequest::get_node_local(&target)).await;
         }
         outcome
     }

@@ -1,7 +1,7 @@
 //! Repeats a write whose outcome is unknown, under an idempotency key, until it is known or the time is up.
 //!
 //! A client has one random key for each write in flight, and uses it again with the next `sequence`. So what the cluster
-//! keeps for it does not grow with its writes. Releases that would ignore the key refuse that parameter.
+//! keeps for it does not grow with its writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,25 +15,14 @@ use crate::api::header;
 use crate::api::problem::{Outcome, code};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long writes go without idempotency keys after a cluster has shown that it knows none.
-const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
 
+/// The keys that no write uses at present.
 #[derive(Debug, Default)]
-pub(super) struct IdempotencyKeyPool(Mutex<KeyPoolState>);
-
-#[derive(Debug, Default)]
-struct KeyPoolState {
-    idle: Vec<IdempotencyKey>,
-    refused_until: Option<Instant>,
-}
+pub(super) struct IdempotencyKeyPool(Mutex<Vec<IdempotencyKey>>);
 
 impl IdempotencyKeyPool {
     fn take(&self) -> Option<IdempotencyKey> {
-        let mut pool = self.0.lock();
-        if pool.refused_until.is_some_and(|until| Instant::now() < until) {
-            return None;
-        }
-        let last = pool.idle.pop().or_else(new_key)?;
+        let last = self.0.lock().pop().or_else(new_key)?;
         Some(IdempotencyKey { sequence: last.sequence + 1, ..last })
     }
 }
@@ -61,7 +50,7 @@ impl RequestOrder {
             if let Some((_, key)) = &mut self.key {
                 key.sequence += 1;
                 let result = self.client.send(call.with_idempotency_key(key.clone())).await;
-                if !result.as_ref().is_err_and(refuses_keys) {
+                if !result.as_ref().is_err_and(refuses_key) {
                     return result;
                 }
             }
@@ -73,13 +62,14 @@ impl RequestOrder {
 impl Drop for RequestOrder {
     fn drop(&mut self) {
         if let Some((pool, key)) = self.key.take() {
-            pool.0.lock().idle.push(key);
+            pool.0.lock().push(key);
         }
     }
 }
 
-fn refuses_keys(error: &ClientError) -> bool {
-    code::NO_IDEMPOTENCY.iter().any(|code| error.has_code(code))
+/// Whether the shard has no room for the key, and would take the request without it.
+fn refuses_key(error: &ClientError) -> bool {
+    error.has_code(code::IDEMPOTENCY_FULL)
 }
 
 fn new_key() -> Option<IdempotencyKey> {
@@ -107,13 +97,9 @@ impl Client {
             return self.send_to_responsive_node(best, call, deadline).await;
         };
         let result = self.send_until_known(best.clone(), &call.with_idempotency_key(key.clone()), deadline).await;
-        pool.0.lock().idle.push(key);
-        if !result.as_ref().is_err_and(refuses_keys) {
+        pool.0.lock().push(key);
+        if !result.as_ref().is_err_and(refuses_key) {
             return result;
-        }
-        // A table that is full concerns one shard, and may have room for the next write.
-        if !result.is_err_and(|error| error.has_code("idempotency-full")) {
-            pool.0.lock().refused_until = Some(Instant::now() + REFUSAL_MEMORY);
         }
         self.send_to_responsive_node(best, call, deadline).await
     }

@@ -206,7 +206,7 @@ impl Client {
     }
 
     /// Returns a client whose [fenced](Self::with_fence) writes also depend on these grants, of which there are at most
-    /// [`api::session::OUTER_FENCES_MAX`]. A cluster checks them once all its nodes run 0.6.
+    /// [`api::session::OUTER_FENCES_MAX`].
     #[must_use]
     pub fn with_outer_fences(self, outer_fences: Vec<Fence>) -> Self {
         Self { outer_fences, ..self }

@@ -155,14 +155,8 @@ async fn send_release(
     session: u64,
     token: Option<u64>,
 ) -> Result<(), ClientError> {
-    let target = format!("{}?session={session}", lock_path(name));
-    if let Some(token) = token {
-        match order.send(ApiRequest::new(Method::DELETE, format!("{target}&fence={token}"))).await {
-            // That node runs release 0.3.
-            Err(error) if error.has_code(code::UNKNOWN_PARAMETER) => {}
-            released => return released.map(drop),
-        }
-    }
+    let fence = token.map(|token| format!("&fence={token}")).unwrap_or_default();
+    let target = format!("{}?session={session}{fence}", lock_path(name));
     order.send(ApiRequest::new(Method::DELETE, target)).await.map(drop)
 }
 
@@ -272,11 +266,7 @@ impl Client {
     pub async fn wait_for_new_value(&self, name: &str, known: &LockView) -> Result<LockView, ClientError> {
         let (fence, value) = (known.first_fence(), known.first_value());
         let query = format!("after={fence}&after_value={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
-        match self.poll_lock(name, &query, |lock| (lock.first_fence(), lock.first_value()) != (fence, value)).await {
-            // That node runs release 0.3, where values do not change.
-            Err(error) if error.has_code(code::UNKNOWN_PARAMETER) => self.wait_for_new_holder(name, fence).await,
-            result => result,
-        }
+        self.poll_lock(name, &query, |lock| (lock.first_fence(), lock.first_value()) != (fence, value)).await
     }
 
     /// Waits, also through outages, until a lock's [first holder](LockView::first_fence) is not `known`. Called in a

@@ -11,13 +11,11 @@ use crate::api::problem::code;
 use crate::api::slot;
 
 impl Client {
-    /// Deletes keys that begin with `prefix`, which must not be empty, in one commit. While a node runs release 0.2,
-    /// the deletion takes several commits: repeat the call until the answer is `complete`.
+    /// Deletes keys that begin with `prefix`, which must not be empty, in one commit.
     pub async fn delete_prefix(&self, prefix: &[u8]) -> Result<DeletePrefixAnswer, ClientError> {
         let (prefix, prefix64) = text_or_base64(prefix);
         let request = DeletePrefixRequest { prefix, prefix64 };
         let mut call = ApiRequest::post_json(prefix::PATH.to_owned(), &request);
-        // The client never repeats it by itself, because releases before 0.6 ignore the key.
         if let Some(key) = &self.idempotency_key {
             call = call.with_header(crate::api::header::IDEMPOTENCY_KEY, key);
         }

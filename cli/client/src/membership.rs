@@ -151,7 +151,7 @@ impl Client {
         self.fetch_plan(options.to_request(change)).await
     }
 
-    /// Returns one plan for removing `node` and `others`. With others, it needs release 0.5.
+    /// Returns one plan for removing `node` and `others`.
     pub async fn plan_removals(
         &self,
         node: u32,

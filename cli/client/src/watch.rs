@@ -55,7 +55,7 @@ impl Client {
         }
         let call = &ApiRequest::new(Method::GET, target);
         let open = |endpoint: String| async move {
-            let body = self.open_response_stream(&endpoint, call).await.map_err(map_404_to_failover_error);
+            let body = self.open_response_stream(&endpoint, call).await;
             let body = body.inspect_err(|_error| self.health.mark_unresponsive(&endpoint))?;
             let mut connection = WatchConnection { endpoint, body, buffer: BytesMut::new() };
             let first = connection.next_event().await?;
@@ -129,17 +129,6 @@ impl WatchConnection {
             self.buffer.extend_from_slice(&chunk);
         }
     }
-}
-
-/// Moves on to the next endpoint if a node does not support watches yet, as in a rolling upgrade.
-fn map_404_to_failover_error(error: ClientError) -> ClientError {
-    if let ClientError::Problem { endpoint, problem, .. } = &error
-        && problem.status == 404
-    {
-        let why = "its release has no watches; upgrade it".to_owned();
-        return ClientError::NoAnswer { endpoint: endpoint.clone(), why, mutates: false };
-    }
-    error
 }
 
 /// Takes the event in the first line of `buffer`, if that line is complete.

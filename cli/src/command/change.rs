@@ -73,7 +73,7 @@ impl From<Change> for WholeChange {
 }
 
 impl WholeChange {
-    pub(super) async fn plan(&self, client: &Client, options: ChangeOptions<'_>) -> Result<Plan, ClientError> {
+    async fn plan(&self, client: &Client, options: ChangeOptions<'_>) -> Result<Plan, ClientError> {
         let Change::Remove { node } = self.change else { return client.plan_with(&self.change, options).await };
         client.plan_removals(node, &self.also_removed, options).await
     }

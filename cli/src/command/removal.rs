@@ -7,7 +7,7 @@ use steadfast_client::api::cluster::{NodeView, NodesView, REPLICAS_DEFAULT};
 use steadfast_client::api::membership::Already;
 use steadfast_client::api::problem::code;
 use steadfast_client::exit::Exit;
-use steadfast_client::membership::{Change, ChangeOptions};
+use steadfast_client::membership::Change;
 use steadfast_client::{Client, ENDPOINTS_DEFAULT};
 
 use super::change::{AwaitedChangeFlags, WholeChange, wait_for_operation};
@@ -18,8 +18,6 @@ use crate::output::CliCommandResult;
 use crate::output::membership::MembershipCliOutput;
 
 const NODES_PATH: &str = "/v1/cluster/nodes";
-/// How a cluster before release 0.5 refuses to remove several nodes at once.
-const OLD_RELEASE_CODES: [&str; 2] = ["old-release", "unknown-parameter"];
 
 fn refused(what: impl Into<String>, advice: impl Into<String>) -> CliError {
     CliError::Refused { what: what.into(), advice: advice.into() }
@@ -115,18 +113,11 @@ pub(super) async fn shrink(
         return Ok(CliCommandResult::Nodes(view));
     }
     let (client, quiet) = (&client_of_staying_nodes(globals, client, &view, &ids).await?, globals.quiet);
-    let removal =
-        |ids: &[u32]| WholeChange { change: Change::Remove { node: ids[0] }, also_removed: ids[1..].to_vec() };
-    let refusal = removal(&ids).plan(client, ChangeOptions::default()).await.err();
-    let is_old = refusal.is_some_and(|error| OLD_RELEASE_CODES.iter().any(|code| error.has_code(code)));
-    if is_old && !quiet {
-        print_stderr("warning: until the cluster runs release 0.5, each node is planned and removed by itself");
-    }
-    for together in ids.chunks(if is_old { 1 } else { ids.len() }) {
-        let ended = options.clone().plan_and_execute(removal(together), client, quiet).await?;
-        if options.ask.dry_run || ended.exit_code() != Exit::Done {
-            return Ok(ended);
-        }
+    let removal = WholeChange { change: Change::Remove { node: ids[0] }, also_removed: ids[1..].to_vec() };
+    let is_dry_run = options.ask.dry_run;
+    let ended = options.plan_and_execute(removal, client, quiet).await?;
+    if is_dry_run || ended.exit_code() != Exit::Done {
+        return Ok(ended);
     }
     let operations = client.operations().await?;
     for node in surplus {

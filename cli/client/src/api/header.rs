@@ -32,7 +32,7 @@ pub const EXISTED: &str = "steadfast-existed";
 pub const BATCH_FAILED: &str = "steadfast-batch-failed";
 /// `NAME=TOKEN`: the grant of a lock that a write depends on.
 pub const FENCE: &str = "steadfast-fence";
-/// `NAME=TOKEN,...`: further grants that a write with a [`FENCE`] depends on. Releases before 0.6 ignore it.
+/// `NAME=TOKEN,...`: further grants that a write with a [`FENCE`] depends on.
 pub const OUTER_FENCES: &str = "steadfast-outer-fences";
 /// A write that is repeated with the same idempotency key takes effect once.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -44,12 +44,12 @@ pub const SERVER_TIMING: &str = "server-timing";
 pub const IMPORT_LINES: &str = "steadfast-import-lines";
 /// On an export from which the user's permissions may hide keys.
 pub const PARTIAL: &str = "steadfast-partial";
-/// Marks a request as an [`ImportPart`](super::bulk::ImportPart). Releases before 0.6 ignore it.
+/// Marks a request as an [`ImportPart`](super::bulk::ImportPart).
 pub const IMPORT_PART: &str = "steadfast-import-part";
 /// Why an import has ignored its idempotency key: `bad-key` or `upgrade`.
 pub const IMPORT_UNRECORDED: &str = "steadfast-import-unrecorded";
 /// In the request of an import, `now` asks for the shards' revisions, which the response has under this name. With
-/// those as its value, the import replaces no key that has been written since. Releases before 0.6 ignore it.
+/// those as its value, the import replaces no key that has been written since.
 pub const IMPORT_SINCE: &str = "steadfast-import-since";
 /// Beside the revisions of [`IMPORT_SINCE`], `store` has the import store the keys of which the cluster cannot tell.
 pub const IMPORT_IN_DOUBT: &str = "steadfast-import-in-doubt";

@@ -40,8 +40,8 @@ pub mod code {
     pub const FORBIDDEN: &str = "forbidden";
     /// The route, or the node's release, does not have a parameter.
     pub const UNKNOWN_PARAMETER: &str = "unknown-parameter";
-    /// The codes with which a cluster refuses a write that it would take without its idempotency key.
-    pub const NO_IDEMPOTENCY: [&str; 3] = [UNKNOWN_PARAMETER, "old-release", "idempotency-full"];
+    /// A shard has no room for another idempotency key.
+    pub const IDEMPOTENCY_FULL: &str = "idempotency-full";
     /// The condition of a write did not hold.
     pub const PRECONDITION_FAILED: &str = "precondition-failed";
     /// What is stored is no number that could be added to.

@@ -107,7 +107,7 @@ pub fn parse_ms(text: &str) -> Result<u64, NoDuration> {
     number.parse().ok().and_then(|n: u64| n.checked_mul(unit_ms)).ok_or_else(refuse)
 }
 
-/// Formats a duration in the largest exact unit. Not in days, which older servers do not accept.
+/// Formats a duration in the largest exact unit up to hours.
 pub fn format_ms(ms: u64) -> String {
     let units = [(3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     match units.iter().find(|(unit_ms, _)| ms > 0 && ms.is_multiple_of(*unit_ms)) {

@@ -158,15 +158,14 @@ async fn client_futures_are_send_and_sync() {
 }
 
 #[tokio::test]
-async fn watch_resumes_after_a_torn_event_and_skips_old_nodes() {
+async fn watch_resumes_after_a_torn_event() {
     let stream = |rest| {
         let first = r#"{"type":"progress","position":"p1"}"#;
         String::leak(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{first}\n{rest}"))
     };
     let torn = spawn_mock_node(stream("{\"type\":\"progress\",\"position\":\"p2\"}\n{\"type\":")).await;
-    let old = spawn_mock_node(problem_response("404 Not Found", "no-such-route", "not_applied")).await;
     let next = spawn_mock_node(stream("{\"type\":\"gap\",\"position\":\"p3\"}\n")).await;
-    let client = test_client(&[&torn.endpoint, &old.endpoint, &next.endpoint]);
+    let client = test_client(&[&torn.endpoint, &next.endpoint]);
     let mut watch = client.watch(b"", None).await.unwrap();
     assert_eq!(watch.next().await.unwrap().position, "p3");
     assert!(next.last_request().contains("after=p2"), "{}", next.last_request());

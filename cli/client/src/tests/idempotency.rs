@@ -52,17 +52,6 @@ async fn a_full_table_costs_only_the_refused_write_its_key() {
 }
 
 #[tokio::test]
-async fn cluster_that_refuses_keys_gets_each_write_once_and_without() {
-    for (status, code) in [("400 x", "unknown-parameter"), ("503 x", "old-release")] {
-        let (node, seen) = scripted_node(vec![problem_response(status, code, "not_applied"), STORED, SILENCE]).await;
-        let client = test_client(&[&node.endpoint]);
-        put_test_key(&client).await.expect("it is taken without a key");
-        assert_eq!(put_test_key(&client).await.expect_err("no answer").outcome(), Outcome::Unknown);
-        assert_eq!(seen.lock()[1..], ["", ""]);
-    }
-}
-
-#[tokio::test]
 async fn import_has_the_key_that_the_caller_chose() {
     let node = spawn_mock_node(problem_response("400 x", "bad-line", "not_applied")).await;
     let client = test_client(&[&node.endpoint]).with_idempotency_key("job");

@@ -38,12 +38,11 @@ fn drain(seen: &mut Receiver<String>) -> Vec<String> {
 
 #[tokio::test]
 async fn attempts_to_acquire_are_numbered_and_a_release_names_its_grant() {
-    let too_old = problem_response("400 x", "unknown-parameter", "not_applied");
-    let (_node, session, mut seen) = scripted_session(vec![SILENCE, QUEUED, GRANTED, SILENCE, too_old, RELEASED]).await;
+    let (_node, session, mut seen) = scripted_session(vec![SILENCE, QUEUED, GRANTED, SILENCE, RELEASED]).await;
     let lock = session.lock("job", &LockOptions::default()).await.expect("it answers").expect("it is granted");
-    lock.release().await.expect("a node of 0.3 takes it without the token");
+    lock.release().await.expect("the repeat is answered");
     let acquires = ["POST sequence=2", "POST sequence=3", "POST sequence=4"];
-    assert_eq!(drain(&mut seen), [acquires, ["DELETE fence=7", "DELETE fence=7", "DELETE"]].concat());
+    assert_eq!(drain(&mut seen), [&acquires[..], &["DELETE fence=7"; 2]].concat());
 }
 
 #[tokio::test]

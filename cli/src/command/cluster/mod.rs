@@ -323,7 +323,7 @@ cluster is healthy; neither warnings nor a change of leader within half a second
 pub(super) async fn survey_settled_cluster(client: &Client) -> Result<ClusterReport, ClientError> {
     let mut report = survey_until_settled(|| survey_cluster(client)).await?;
     if let Some(endpoint) = &report.newest {
-        // Optional: they only add reasons to the report, and older nodes have none.
+        // Optional: they only add reasons to the report.
         let operations = client.operations_at(endpoint).await.unwrap_or_default();
         report.add_operation_notices(&operations);
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use steadfast_client::api::cluster::{ClusterView, NodesView};
-use steadfast_client::api::health::{ClusterReport, HealthFacts, MissingDiagnostics, NodeFacts, TokenLifetimes};
+use steadfast_client::api::health::{ClusterReport, HealthFacts, NodeFacts, TokenLifetimes};
 use steadfast_client::api::units::duration_to_ms;
 use steadfast_client::api::users::UsersView;
 use steadfast_client::exit::Exit;
@@ -21,8 +21,7 @@ pub(super) async fn collect(client: &Client) -> Result<HealthFacts, ClientError>
         let diagnostics = match client.get_json_at(&endpoint, "/v1/diagnostics").await {
             Ok(diagnostics) => Ok(diagnostics),
             Err(error) if error.exit() == Exit::NotAuthorised => return Err(error),
-            Err(error) if error.has_code("no-such-route") => Err(MissingDiagnostics::OldRelease),
-            Err(error) => Err(MissingDiagnostics::Failed(error.to_string())),
+            Err(error) => Err(error.to_string()),
         };
         Ok(NodeFacts { endpoint, view, diagnostics, asked_ms: sent_ms..=duration_to_ms(began.elapsed()) + 1 })
     };

@@ -48,7 +48,6 @@ pub(super) struct PartSender<'a> {
     last_key: Option<u64>,
     /// The names of the keys in doubt that the user has chosen to leave out.
     pub(super) left_out: Vec<String>,
-    has_warned_of_upgrade: bool,
 }
 
 impl<'a> PartSender<'a> {
@@ -59,17 +58,7 @@ impl<'a> PartSender<'a> {
         in_doubt: Option<InDoubtChoice>,
     ) -> Self {
         let (doubted, doubted_keys) = (keeper.in_flight(), BTreeSet::new());
-        Self {
-            client,
-            keeper,
-            if_absent,
-            in_doubt,
-            doubted,
-            doubted_keys,
-            last_key: None,
-            left_out: Vec::new(),
-            has_warned_of_upgrade: false,
-        }
+        Self { client, keeper, if_absent, in_doubt, doubted, doubted_keys, last_key: None, left_out: Vec::new() }
     }
 
     /// Whether a part must end with this line, because the next is sent for the first time.
@@ -111,7 +100,7 @@ impl<'a> PartSender<'a> {
         let revisions = match self.client.revisions_for_import().await {
             Err(error) if error.is_transient() => return Ok(Err(error)),
             // If the part is refused too, its error names the right line.
-            revisions => revisions.unwrap_or_default().unwrap_or_else(|| UNKNOWN_REVISIONS.to_owned()),
+            revisions => revisions.unwrap_or_else(|_refusal| UNKNOWN_REVISIONS.to_owned()),
         };
         let had_checkpoint = self.keeper.exists();
         let noted = LinesInFlight { last_line, revisions, keys };
@@ -144,21 +133,6 @@ impl<'a> PartSender<'a> {
         let lines = self.keeper.imported_lines();
         let failed = |error| CliError::Import { error, lines };
         let (if_absent, stores_undecided) = (self.if_absent, self.in_doubt == Some(InDoubtChoice::Store));
-        if self.client.revisions_for_import().await.map_err(failed)?.is_none() {
-            if self.in_doubt != Some(InDoubtChoice::Skip) {
-                self.warn_of_upgrade();
-                return Ok(self.client.import_part(part, first_line, if_absent, place).await);
-            }
-            return Err(CliError::Failed {
-                what: "until its upgrade to 0.6 is finished, the cluster cannot tell which keys in flight have arrived"
-                    .to_owned(),
-                state: format!("everything up to line {lines} is imported, and some after it may be"),
-                advice: "finish the upgrade first; or repeat the command without --in-doubt, which stores them even \
-                         if they have been changed since"
-                    .to_owned(),
-                exit: Exit::Refused,
-            });
-        }
         let resend = ImportResend { revisions: &noted.revisions, if_absent, stores_undecided };
         let mut resent = self.client.import_part_again(part, first_line, resend, place).await.map_err(failed)?;
         let ImportDoubts { removed, undecided } = resent.doubts.take().unwrap_or_default();
@@ -180,16 +154,6 @@ impl<'a> PartSender<'a> {
         let kept = resent.kept.saturating_sub((removed.len() + undecided.len()) as u64);
         self.left_out.extend(undecided);
         Ok(Ok(ImportAnswer { kept, ..resent }))
-    }
-
-    fn warn_of_upgrade(&mut self) {
-        if !std::mem::replace(&mut self.has_warned_of_upgrade, true) {
-            let changed = if self.if_absent { "deleted" } else { "written or deleted" };
-            print_stderr(&format!(
-                "warning: until its upgrade to 0.6 is finished, the cluster stores the keys that were in flight even \
-                 if they have been {changed} since"
-            ));
-        }
     }
 
     /// Returns the hashes of the keys that the next part of a scan may replace.

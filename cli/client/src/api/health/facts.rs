@@ -57,19 +57,10 @@ pub struct NodeFacts {
     pub endpoint: String,
     /// The node's view of the cluster.
     pub view: ClusterView,
-    /// The node's facts about itself and its machine.
-    pub diagnostics: Result<Diagnostics, MissingDiagnostics>,
+    /// The node's facts about itself and its machine, or why the request for them failed.
+    pub diagnostics: Result<Diagnostics, String>,
     /// When the node read its clock: between these milliseconds since the collection began.
     pub asked_ms: RangeInclusive<u64>,
-}
-
-/// Why a node gave no diagnostics.
-#[derive(Clone, Debug)]
-pub enum MissingDiagnostics {
-    /// The node's release has none.
-    OldRelease,
-    /// The request failed with this error.
-    Failed(String),
 }
 
 /// What a node tells its peers each second.

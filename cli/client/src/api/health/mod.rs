@@ -14,9 +14,7 @@ use std::cmp::Reverse;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-pub use self::facts::{
-    FollowedSource, HealthFacts, MissingDiagnostics, NodeFacts, NodeHealth, PortFacts, TableUsage, TokenLifetimes,
-};
+pub use self::facts::{FollowedSource, HealthFacts, NodeFacts, NodeHealth, PortFacts, TableUsage, TokenLifetimes};
 pub use self::report::{
     ClusterHealthVerdict, ClusterReport, EndpointStatusResult, NodeSummary, OngoingOperationNotice, ReplicaSummary,
     ShardSummary, UnresponsiveEndpoint,

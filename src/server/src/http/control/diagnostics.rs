@@ -7,7 +7,7 @@ use axum::http::{StatusCode, Uri};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use steadfast_client::api::cluster::NodeView;
-use steadfast_client::api::health::{HealthFacts, MissingDiagnostics, NodeFacts};
+use steadfast_client::api::health::{HealthFacts, NodeFacts};
 use steadfast_codec::types::NodeId;
 use tokio::time::{Instant, timeout};
 
@@ -65,7 +65,7 @@ async fn facts_of(app: &HttpSharedState, node: &NodeView, began: Instant) -> Opt
     Some(NodeFacts {
         endpoint: node.http.clone().unwrap_or_else(|| node.peer.clone()),
         view,
-        diagnostics: diagnostics.map_err(MissingDiagnostics::Failed),
+        diagnostics,
         asked_ms: sent_ms..=to_millis(began.elapsed()) + 1,
     })
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::cluster::Warning;
 use crate::api::diagnostics::Diagnostics;
-use crate::api::health::facts::{HealthFacts, MissingDiagnostics, NodeFacts};
+use crate::api::health::facts::{HealthFacts, NodeFacts};
 use crate::api::health::report::{ShardSummary, UNREACHABLE_MS_MIN, format_shards};
 use crate::api::health::rule::{Check, Evidence, Rule, Scope, Severity, format_nodes, per_node};
 use crate::api::units::{format_micros, format_size, format_utc};
@@ -94,20 +94,12 @@ pub(super) const REACHABILITY: Check = Check {
             code: "no-diagnostics",
             scope: Scope::Doctor,
             severity: Severity::Warning,
-            when: "a node's request failed; a note if the node is older than 0.3",
+            when: "a node's request failed",
             what: "a node gave no diagnostics, so its disk, memory, clock and settings were not checked",
-            fix: "upgrade it if it is older than 0.3; otherwise check its disk, or retry with `--timeout 30s`",
+            fix: "check its disk, or retry with `--timeout 30s`",
             examine: |facts| {
-                let missing = facts.nodes.iter().filter_map(|node| {
-                    let evidence = match node.diagnostics.as_ref().err()? {
-                        MissingDiagnostics::OldRelease => {
-                            Evidence::new(format!("version {} has none", node.view.version)).note_if(true)
-                        }
-                        MissingDiagnostics::Failed(why) => Evidence::new(why),
-                    };
-                    Some(evidence.at(node))
-                });
-                missing.collect()
+                let failure = |node: &NodeFacts| Some(Evidence::new(node.diagnostics.as_ref().err()?).at(node));
+                facts.nodes.iter().filter_map(failure).collect()
             },
         },
     ],
@@ -200,10 +192,8 @@ pub(super) const VERSIONS: Check = Check {
             what: "an upgrade is held open by {nodes}, so the features of the new release are off",
             fix: "once all nodes run it and you will not go back: `steadfast cluster finish-upgrade`",
             examine: |facts| {
-                // A node of release 0.3 says so only in its diagnostics.
-                let asked = per_node(facts, |it| it.holds_upgrade.then(|| Evidence::new("started with hold_upgrade")));
                 let reported = facts.reports.iter().filter(|(_, node)| node.holds_upgrade).map(|(id, _)| *id);
-                asked.into_iter().chain(Evidence::against(reported)).collect()
+                Vec::from_iter(Evidence::against(reported))
             },
         },
         Rule {
