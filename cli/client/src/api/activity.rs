@@ -16,7 +16,6 @@ pub struct ActivityView {
     /// The latest changes of leader that the node has seen, oldest first.
     pub elections: Vec<Election>,
     /// The latest losses and returns of peers and majorities that the node has seen, oldest first.
-    #[serde(default)]
     pub outages: Vec<Outage>,
     /// Its correctness probe.
     pub probe: ProbeView,
@@ -47,13 +46,10 @@ pub struct ActivitySample {
     /// The memory that its process uses.
     pub resident_bytes: u64,
     /// The CPU time that its process has used. Null where the system does not say.
-    #[serde(default)]
     pub cpu_us: Option<u64>,
     /// Bytes that all interfaces of its machine or container have received. Null where the system does not say.
-    #[serde(default)]
     pub received_bytes: Option<u64>,
     /// Bytes that they have sent.
-    #[serde(default)]
     pub sent_bytes: Option<u64>,
 }
 

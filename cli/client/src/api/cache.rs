@@ -50,7 +50,6 @@ pub struct CacheView {
     /// Keys it has removed from those shards on expiry.
     pub expired: u64,
     /// Statistics per namespace, by name.
-    #[serde(default)]
     pub namespaces: BTreeMap<String, NamespaceStats>,
     /// What each of the node's replicas holds of each namespace, by the namespace's name and the shard's id.
     #[doc(hidden)]
@@ -95,7 +94,6 @@ pub struct TopKey {
     /// The frequency by which keys are evicted, up to 15; recency with an `lru` policy. 0 while eviction is not near.
     pub uses: u8,
     /// Reads and writes on the shard's leader in the last one to two minutes, estimated from a sample.
-    #[serde(default)]
     pub recent_uses: u64,
 }
 

@@ -101,6 +101,7 @@ pub const ADVANCING_WORK: &str = "; the node is ";
 /// The response to `GET /v1/cluster`: one node's local view.
 ///
 /// Each fact has its own age, which shows when a node has lost its peers.
+// The defaults of its fields let a command read which release a node runs, however old that is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ClusterView {
@@ -115,7 +116,6 @@ pub struct ClusterView {
     /// Why the node is not ready, if it is not.
     pub unready: Option<String>,
     /// Days until the node's certificate expires, if it uses TLS.
-    #[serde(default)]
     pub certificate_days: Option<u64>,
     /// The age of this view. Always 0: it is built per request.
     pub age_ms: u64,
@@ -128,7 +128,7 @@ pub struct ClusterView {
     /// Whether the cluster splits and merges its shards by itself.
     #[serde(default)]
     pub auto_shards: bool,
-    /// Which shard has which slots, ascending. Nodes before release 0.4 do not say.
+    /// Which shard has which slots, ascending.
     #[serde(default)]
     pub slots: Vec<ShardSlots>,
     /// The nodes of the cluster, by id.
@@ -222,10 +222,8 @@ pub struct NodeView {
     /// Milliseconds since the last contact. Null if never.
     pub heard_ms_ago: Option<u64>,
     /// Why it is unreachable, if the last connection attempt failed.
-    #[serde(default)]
     pub unreachable: Option<Unreachable>,
-    /// Why it is not ready, by its last report. Nodes before release 0.3 do not report that.
-    #[serde(default)]
+    /// Why it is not ready, by its last report.
     pub unready: Option<String>,
 }
 

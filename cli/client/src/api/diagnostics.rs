@@ -21,13 +21,10 @@ pub struct Diagnostics {
     /// The instant of the cluster's latest stored backup, in Unix milliseconds.
     pub last_backup_ms: Option<u64>,
     /// Milliseconds since a change stream last set a mark. Null if none has been heard of for ten minutes.
-    #[serde(default)]
     pub last_mark_ms_ago: Option<u64>,
     /// The Redis or cluster that this cluster follows. Null if it follows none.
-    #[serde(default)]
     pub follows: Option<String>,
     /// How far the cluster is behind that, in milliseconds. Null without a whole copy.
-    #[serde(default)]
     pub follows_lag_ms: Option<u64>,
     /// Its machine.
     pub machine: MachineFacts,

@@ -65,7 +65,6 @@ pub struct JobView {
     /// For how long it keeps its files, in milliseconds. Null if it removes none.
     pub keep_ms: Option<u64>,
     /// Whether it names its files by their instants, as `--to` does.
-    #[serde(default)]
     pub archived: bool,
     /// The instant up to which its copy has all writes, in Unix milliseconds.
     pub protects_until_ms: u64,

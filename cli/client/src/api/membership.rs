@@ -35,7 +35,6 @@ pub struct Plan {
     /// Shards that block the change. If there are any, it is refused.
     pub blocked: Vec<Blocked>,
     /// Warnings that do not block the change.
-    #[serde(default)]
     pub warnings: Vec<String>,
     /// Set if the change is already done or in progress, which is not an error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -90,7 +89,6 @@ pub struct PlannedChange {
     /// How many of the resulting voters can fail without losing quorum.
     pub can_lose: u32,
     /// Bytes to send to new replicas.
-    #[serde(default)]
     pub bytes: u64,
 }
 
@@ -163,12 +161,10 @@ pub struct Operation {
     /// Membership changes remaining, for all running operations.
     pub changes_left: u32,
     /// Bytes left to send to new replicas, for all running operations.
-    #[serde(default)]
     pub bytes_left: u64,
     /// What it is waiting for, if stalled.
     pub waits_for: Option<String>,
     /// For a drain, warnings to read before stopping the node.
-    #[serde(default)]
     pub warnings: Vec<String>,
 }
 

@@ -139,7 +139,7 @@ pub struct ShardSummary {
     pub keys: u64,
     /// Bytes at the most advanced replica.
     pub bytes: u64,
-    /// Its first slot and its last. Null for shard 0, and if the nodes are older than release 0.4.
+    /// Its first slot and its last. Null for shard 0.
     pub slots: Option<(u16, u16)>,
 }
 

@@ -26,7 +26,7 @@ export function topKeysPage({ signal, status, me }, by) {
     );
   const feed = new Feed(signal, load, { everyMs: null });
   const render = ({ answers, missing }) => {
-    const all = gather(answers, "keys").map((it) => ({ ...it, uses: Math.max(it.recent_uses ?? 0, it.uses) }));
+    const all = gather(answers, "keys").map((it) => ({ ...it, uses: Math.max(it.recent_uses, it.uses) }));
     const ranked = all.filter((it) => 0 < it[by]);
     const keys = ranked.sort((a, b) => b[by] - a[by] || b.bytes - a.bytes).slice(0, ROWS_MAX);
     const link = (it) =>
