@@ -173,6 +173,7 @@ mod tests {
             evicted: 5,
             expired: 0,
             namespaces: [("pages".into(), NamespaceStats { hits, ..Default::default() })].into(),
+            namespace_bytes_by_shard: [].into(),
         };
         let report = CacheStatsReport::from_node_views(&[view(5, 10), view(1, 90)], Vec::new());
         assert_eq!((report.hit_ratio, report.fullest), (Some(0.75), Some(0.9)));

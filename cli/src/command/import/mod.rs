@@ -326,12 +326,10 @@ impl ImportCliArgs {
             }
             keeper.save(source, done.lines).map_err(|error| self.add_progress_to_error(error, done.lines))?;
             all = ImportAnswer {
-                lines: done.lines,
                 stored: all.stored + done.stored,
                 kept: all.kept + done.kept,
                 expired: all.expired + done.expired,
-                ended: done.ended,
-                passed_over: done.passed_over,
+                ..done
             };
         }
         bar.finish_and_clear();

@@ -9,7 +9,7 @@ use steadfast_codec::types::{Key, LogTime, NodeId, Revision, Slot, SlotMapEpoch,
 use steadfast_state::entry::eviction::{EvictionPolicy, EvictionRequest};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
 use steadfast_state::entry::membership::NodeAddresses;
-use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use steadfast_state::entry::meta::{GroupCreationPhase, MetaCommand, ShardRecord};
 use steadfast_state::entry::reply::{
     AbortReason, KeyCommandResult, LogCommandReply, LogCommandResult, VersionedValue, WriteResult,
 };

@@ -92,8 +92,7 @@ impl KeyedImport<'_, '_> {
     /// Reads the next section. If the body breaks off, none of it is stored, since a repeat would not find its note.
     async fn read_section(&mut self) -> Result<ImportSection, ImportStop> {
         let ImportParams { db, if_absent, timeout, .. } = self.job.params;
-        let before = self.job.done;
-        let mut section = ImportSection { before, is_open: true, ..ImportSection::default() };
+        let mut section = ImportSection { before: self.job.done.clone(), is_open: true, ..ImportSection::default() };
         loop {
             let filled = tokio::select! {
                 biased;
@@ -101,7 +100,7 @@ impl KeyedImport<'_, '_> {
                 filled = self.lines.fill(&mut self.reader, timeout) => filled,
             };
             filled?;
-            let has_grown = before.lines + 1 < self.lines.first_line;
+            let has_grown = section.before.lines + 1 < self.lines.first_line;
             let count = self.lines.count_for_section(db, has_grown).await;
             let texts = &self.lines.texts[..count.unwrap_or(self.lines.texts.len())];
             section.hash = texts.iter().fold(section.hash, |hash, text| extend_hash(hash, text));
@@ -186,7 +185,7 @@ impl KeyedImport<'_, '_> {
         }
         let (kept, expired) = (section.before.kept + earlier.kept, section.before.expired + earlier.expired);
         let (stored, passed_over) = (job.keys_read.saturating_sub(kept + expired), earlier.passed_over);
-        job.done = ImportAnswer { lines: job.lines_read, stored, kept, expired, passed_over, ..job.done };
+        job.done = ImportAnswer { lines: job.lines_read, stored, kept, expired, passed_over, ..job.done.clone() };
         Ok(())
     }
 
@@ -242,7 +241,7 @@ impl KeyedImport<'_, '_> {
         note: &mut SectionNote<'_>,
         stop: ImportStop,
     ) -> ImportStop {
-        let (done, deadline) = (self.job.done, deadline_for_shard(self.job.params.timeout));
+        let (done, deadline) = (self.job.done.clone(), deadline_for_shard(self.job.params.timeout));
         let sent_line = note.earlier.in_flight.as_ref().map_or(note.earlier.done_line, |it| it.last_line);
         if stop.last_in_doubt.is_none() && sent_line <= done.lines {
             let is_ended = !note.exists() || note.replace(section.progress(&done), deadline).await == Ok(true);
