@@ -10,6 +10,9 @@ use std::process::{Command, Output};
 use steadfast_backup::format::{BackedUpShard, BackupBlock, BackupHeader};
 use steadfast_codec::Encode;
 use steadfast_codec::types::{ReleaseVersion, Revision, ShardId};
+use steadfast_service::admin::follow::FollowRequest;
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::call::RedisCall;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::eventually;
@@ -95,11 +98,13 @@ fn interrupt_restore(cluster: &ProcessCluster, node: usize, file: &str) {
     let file = fs::read(cluster.root.path().join(file)).expect("it is there");
     let checksum = file.last_chunk().copied().map(u64::from_be_bytes);
     let start = serde_json::json!({ "backup": checksum, "revision": 0, "holder": 1, "is_renewal": false }).to_string();
-    for (target, media, body) in [
-        ("/v1/restore/start", "application/json", start.as_str()),
-        ("/v1/import?restore=1", "application/x-ndjson", r#"{"key": "list", "type": "list", "items": ["x"]}"#),
-    ] {
-        let answer = cluster.client(node).send("POST", target, &[("Content-Type", media)], body.as_bytes());
+    let (push, _) = CommandSpec::by_name(b"RPUSH").expect("it is a command");
+    let call = RedisCall::new(push, vec!["list".into(), "x".into()]);
+    let load = FollowRequest::Load { attempt: Some(1), calls: vec![call] }.to_message();
+    for (target, media, body) in
+        [("/v1/restore/start", "application/json", start.as_bytes()), ("/v1/follow", "application/octet-stream", &load)]
+    {
+        let answer = cluster.client(node).send("POST", target, &[("Content-Type", media)], body);
         assert_eq!(answer.expect("it answers").status, 200, "{target}");
     }
 }

@@ -14,7 +14,6 @@ use crate::api::backup::{
     FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest, KEY_SIZES_PATH, KeySizes, KeySizesRequest, NextMarkRequest,
     RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest, StartedRestore, StoredBackup,
 };
-use crate::api::bulk::{IMPORT_PATH, ImportAnswer};
 use crate::api::jobs::{self, JobReportRequest, JobsView};
 use crate::api::moves::{self, CheckMoveRequest, MoveTarget};
 use crate::api::routing::{Node, Routing};
@@ -107,13 +106,6 @@ impl Client {
     pub async fn start_restore(&self, request: &StartRestoreRequest) -> Result<StartedRestore, ClientError> {
         let call = ApiRequest::post_json(START_RESTORE_PATH.to_owned(), request);
         self.send(call.with_default_timeout(RESTORE_STEP_TIMEOUT)).await?.parse_json(true)
-    }
-
-    /// Imports lines of a backup for the restore that `start_restore` numbered `attempt`. The first line may continue a
-    /// collection.
-    #[doc(hidden)]
-    pub async fn import_for_restore(&self, lines: Bytes, attempt: u64) -> Result<ImportAnswer, ClientError> {
-        self.send_import(format!("{IMPORT_PATH}?first_line=2&restore={attempt}"), lines).await
     }
 
     /// Opens a cluster whose restore has not ended, with the keys that it has. Idempotent.

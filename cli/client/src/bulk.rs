@@ -132,10 +132,6 @@ impl Client {
             .with_header(header::IMPORT_IN_DOUBT, if resend.stores_undecided { "store" } else { "skip" });
         self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
     }
-
-    pub(super) async fn send_import(&self, target: String, lines: Bytes) -> Result<ImportAnswer, ClientError> {
-        self.send(import_request(target, lines)).await?.parse_json(true)
-    }
 }
 
 fn import_target(first_line: u64, if_absent: bool) -> String {

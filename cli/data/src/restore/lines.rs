@@ -1,5 +1,4 @@
-//! The keys of a backup as the JSON lines of an import, for a cluster that has nodes of a release before 0.5, and for a
-//! user who may import but is no administrator.
+//! The keys of a backup as the JSON lines of an import, for a user who may import but is no administrator.
 
 use bytes::Bytes;
 use steadfast_backup::lines::export::key_lines;

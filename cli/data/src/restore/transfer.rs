@@ -26,7 +26,6 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::intent::RequestedRestore;
-use super::lines::import_bodies;
 use super::loader::KeyLoader;
 use crate::environment::{random_number, wall_ms};
 use crate::load::BATCH_BYTES;
@@ -42,17 +41,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct Transfer<'a> {
     client: &'a Client,
-    sender: Rc<KeySender<'a>>,
+    sender: Rc<KeySender>,
     backup: &'a CheckedBackup,
     start: StartRestoreRequest,
     attempt: u64,
 }
 
 #[derive(Debug)]
-struct KeySender<'a> {
-    client: &'a Client,
-    /// `None`: the keys go as [lines](super::lines).
-    cluster: Option<TargetCluster>,
+struct KeySender {
+    cluster: TargetCluster,
     /// Two large keys may have the same slot, and so the same checkpoint.
     large_key_turn: Mutex<()>,
 }
@@ -76,9 +73,7 @@ impl Retries {
 impl<'a> Transfer<'a> {
     pub(super) async fn start(client: &'a Client, backup: &'a CheckedBackup) -> Result<Self, CliError> {
         let cluster = TargetCluster::new(client.clone()).with_patience(Some(RETRY_TIME / TRIES_MIN));
-        let has_patch_loads = cluster.has_patch_loads().await.map_err(|error| load_interrupted(&error))?;
-        let sender =
-            KeySender { client, cluster: has_patch_loads.then_some(cluster), large_key_turn: Mutex::default() }.into();
+        let sender = KeySender { cluster, large_key_turn: Mutex::default() }.into();
         let start = start_request(backup, NonZeroU64::MIN | random_number());
         match repeat_through_failovers(|| client.start_restore(&start)).await {
             Ok(started) => Ok(Self { client, sender, backup, start, attempt: started.attempt }),
@@ -87,9 +82,9 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Has the cluster keep what this restore is about, if its release can.
+    /// Has the cluster keep what this restore is about.
     pub(super) async fn record(&mut self, requested: &RequestedRestore) -> Result<(), CliError> {
-        let Some(cluster) = self.sender.cluster.clone() else { return Ok(()) };
+        let cluster = self.sender.cluster.clone();
         let mut retries = Retries::default();
         loop {
             let sender = BatchSender::WholeRestore { attempt: self.attempt };
@@ -170,23 +165,15 @@ pub(crate) fn finish_request(backup: &CheckedBackup, settings: &ClusterSettings,
     FinishRestoreRequest { backup: backup.summary.checksum, settings64, attempt }
 }
 
-impl KeySender<'_> {
+impl KeySender {
     /// Returns how many keys were stored, or else the keys with the error.
     async fn send(self: Rc<Self>, keys: BackedUpKeys, attempt: u64) -> Result<u64, (BackedUpKeys, LoadError)> {
-        let stored = match &self.cluster {
-            Some(cluster) => self.send_patches(cluster, &keys, BatchSender::WholeRestore { attempt }).await,
-            None => self.send_lines(&keys, attempt).await,
-        };
+        let stored = self.send_patches(&keys, BatchSender::WholeRestore { attempt }).await;
         stored.map_err(|error| (keys, error))
     }
 
-    async fn send_patches(
-        &self,
-        cluster: &TargetCluster,
-        keys: &BackedUpKeys,
-        sender: BatchSender,
-    ) -> Result<u64, LoadError> {
-        let mut loader = KeyLoader::of_whole_keys(cluster, sender);
+    async fn send_patches(&self, keys: &BackedUpKeys, sender: BatchSender) -> Result<u64, LoadError> {
+        let mut loader = KeyLoader::of_whole_keys(&self.cluster, sender);
         let mut count = 0;
         let now = LogTime(wall_ms());
         for stored in keys.keys.iter().filter(|it| it.exists_at(now)) {
@@ -196,19 +183,11 @@ impl KeySender<'_> {
             }
             let _turn = self.large_key_turn.lock().await;
             let number = checkpoint_of_slot(Slot::for_key_bytes(stored.key()));
-            let mut large = KeyLoader::under_checkpoint(cluster, sender, number, false).await?;
+            let mut large = KeyLoader::under_checkpoint(&self.cluster, sender, number, false).await?;
             count += u64::from(large.store(stored, now).await?);
             large.flush().await?;
         }
         loader.flush().await.map(|()| count)
-    }
-
-    async fn send_lines(&self, keys: &BackedUpKeys, attempt: u64) -> Result<u64, LoadError> {
-        let mut count = 0;
-        for body in import_bodies(&keys.keys, keys.now) {
-            count += self.client.import_for_restore(body, attempt).await?.stored;
-        }
-        Ok(count)
     }
 }
 
@@ -216,9 +195,7 @@ impl KeySender<'_> {
 /// if another restore did, the next attempt is refused.
 fn may_succeed_in_new_attempt(error: &LoadError) -> bool {
     match error {
-        LoadError::Cluster(error) => {
-            error.is_transient() || error.has_code(code::IMPORT_STOPPED) || error.has_code(code::RESTORE_SUPERSEDED)
-        }
+        LoadError::Cluster(error) => error.is_transient() || error.has_code(code::RESTORE_SUPERSEDED),
         LoadError::Ended | LoadError::Superseded | LoadError::TooSlow { .. } => true,
         LoadError::Refused(_) | LoadError::Unreadable(_) => false,
     }

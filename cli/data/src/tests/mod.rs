@@ -20,7 +20,6 @@ use steadfast_raft::node::api::{BootstrapRequest, KeyContent};
 use steadfast_server::simulated::HttpTestConnection;
 use steadfast_service::Node;
 use steadfast_service::admin::follow::FollowRequest;
-use steadfast_service::admin::restore::ClusterSettings;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::machine::{SimMachine, peer_address};
@@ -97,33 +96,22 @@ fn target_cluster(node: &Node) -> TargetCluster {
     TargetCluster::new(client.with_transport(Arc::new(ToNode(node.clone()))))
 }
 
-/// Sends the keys as patches to `node`, or else as the lines that release 0.4 sent.
-async fn restore(connection: &HttpTestConnection, node: Option<&Node>, file: &[u8]) {
+async fn restore(connection: &HttpTestConnection, node: &Node, file: &[u8]) {
     let analysed = analyse(&mut &file[..], LogTime(0)).unwrap();
     let target = serde_json::from_slice(&post(connection, "/v1/restore/check", analysed.request).await).unwrap();
     assert_eq!(analysed.footprint.check_room(&analysed.checked, &target, false, true).unwrap(), [""; 0]);
     let started = post(connection, "/v1/restore/start", start_request(&analysed.checked, NonZeroU64::MIN)).await;
     let StartedRestore { attempt } = serde_json::from_slice(&started).unwrap();
     let (mut reader, mut input) = (BackupReader::new(true), file);
+    let cluster = target_cluster(node);
     while let Some(keys) = reader.read_keys(&mut input).unwrap() {
-        if let Some(node) = node {
-            let cluster = target_cluster(node);
-            let mut loader = KeyLoader::of_whole_keys(&cluster, BatchSender::WholeRestore { attempt });
-            for stored in &keys.keys {
-                loader.store(stored, LogTime(node.wall_ms())).await.unwrap();
-            }
-            loader.flush().await.unwrap();
-            continue;
+        let mut loader = KeyLoader::of_whole_keys(&cluster, BatchSender::WholeRestore { attempt });
+        for stored in &keys.keys {
+            loader.store(stored, LogTime(node.wall_ms())).await.unwrap();
         }
-        for body in import_bodies(&keys.keys, keys.now) {
-            let line = format!("POST /v1/import?first_line=2&restore={attempt}");
-            request(connection, &line, str::from_utf8(&body).unwrap()).await;
-        }
+        loader.flush().await.unwrap();
     }
-    let settings = match node {
-        Some(node) => target_cluster(node).settings_from(&analysed.checked).await.unwrap(),
-        None => ClusterSettings::of(analysed.checked.meta.cluster_map()),
-    };
+    let settings = cluster.settings_from(&analysed.checked).await.unwrap();
     post(connection, "/v1/restore/finish", finish_request(&analysed.checked, &settings, attempt)).await;
 }
 
@@ -184,14 +172,23 @@ fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_im
             serde_json::from_slice(export.trim_ascii_end().rsplit(|it| *it == b'\n').next().unwrap()).unwrap();
         assert_eq!(end["end"]["keys"], keys_of(&backup, LogTime(taken_at_ms)).len());
     });
-    for is_as_patches in [true, false] {
-        run_test_without_token(3, async |connection, node| {
-            wait_until(&node, taken_at_ms).await;
-            restore(connection, is_as_patches.then_some(&node), &backup).await;
-            assert_has_keys_of(connection, &node, &backup).await;
-            assert_eq!(node.settings().libraries().by_name.len(), 1);
-        });
-    }
+    run_test_without_token(3, async |connection, node| {
+        wait_until(&node, taken_at_ms).await;
+        restore(connection, &node, &backup).await;
+        assert_has_keys_of(connection, &node, &backup).await;
+        assert_eq!(node.settings().libraries().by_name.len(), 1);
+    });
+    // As a user restores who is no administrator.
+    run_test_without_token(3, async |connection, node| {
+        wait_until(&node, taken_at_ms).await;
+        let (mut reader, mut input) = (BackupReader::new(true), &backup[..]);
+        while let Some(keys) = reader.read_keys(&mut input).unwrap() {
+            for body in import_bodies(&keys.keys, keys.now) {
+                request(connection, "POST /v1/import?first_line=2", str::from_utf8(&body).unwrap()).await;
+            }
+        }
+        assert_has_keys_of(connection, &node, &backup).await;
+    });
     run_test_without_token(2, async |connection, node| {
         wait_until(&node, taken_at_ms).await;
         request(connection, "POST /v1/import", str::from_utf8(&export).unwrap()).await;
@@ -237,7 +234,7 @@ fn a_restore_brings_back_the_notification_setting() {
         backup = request(connection, "GET /v1/backup", "").await;
     });
     run_test_without_token(1, async |connection, node| {
-        restore(connection, Some(&node), &backup).await;
+        restore(connection, &node, &backup).await;
         assert_eq!(node.events().notify_flags(), flags);
     });
 }
@@ -263,7 +260,7 @@ fn ephemeral_key_is_left_out_although_a_field_has_expired_since_its_last_write()
 fn backup_of_release_0_3_with_producers_restores() {
     let file = include_bytes!("0.3.0-producers.backup");
     run_test_without_token(2, async |connection, node| {
-        restore(connection, Some(&node), file).await;
+        restore(connection, &node, file).await;
         assert_has_keys_of(connection, &node, file).await;
         let info = post(connection, "/v1/command", ["XINFO", "STREAM", "orders"]).await;
         let info = str::from_utf8(&info).unwrap();

@@ -106,8 +106,6 @@ pub enum RestoreError {
     OtherBackup(String),
     #[error("this backup has already been restored into the cluster")]
     AlreadyRestored,
-    #[error("no restore of this backup is in progress")]
-    NotBegun,
     #[error("the cluster follows another store")]
     Following,
     #[error("the cluster has been promoted, and serves")]

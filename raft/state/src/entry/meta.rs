@@ -200,7 +200,7 @@ pub struct RestoreCordon {
 pub enum CordonHolder {
     /// A restore, with the odd number that its process has drawn.
     Restore(u64),
-    /// A restore by release 0.3's command, whose requests name no attempt.
+    /// A restore by release 0.3's command, whose requests named no attempt. Only old data has it.
     UnnamedRestore,
     /// `steadfast restore --abandon`, until it has lowered the cordon.
     Abandonment,

@@ -363,11 +363,6 @@ fn openapi_list_and_bulk_params() -> Value {
             "description": "The line number of the body's first line, to resume a file.",
             "schema": { "type": "integer", "minimum": 1, "maximum": 1_u64 << 47, "default": 1 },
         },
-        "restore": {
-            "name": "restore", "in": "query",
-            "description": "The attempt of a restore that these lines belong to. Only an administrator may restore.",
-            "schema": { "type": "integer", "minimum": 0 },
-        },
         "only_absent": {
             "name": "if_absent", "in": "query",
             "description": "Whether to leave existing keys unchanged.",

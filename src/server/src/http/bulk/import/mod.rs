@@ -97,7 +97,6 @@ struct ImportParams {
     first_line: u64,
     /// Whether existing keys are left unchanged.
     if_absent: bool,
-    restore_attempt: Option<u64>,
     /// What a client has said that divides a collection among its requests.
     part: Option<ImportPart>,
     /// Timeout for a stalled body, and for each window.
@@ -175,19 +174,13 @@ pub(super) async fn run_import(
     let (head, body) = request.into_parts();
     let params = parse_import_request(&head.uri, &head.headers);
     let params = params.map_err(|problem| ImportFailure { problem, lines: 0 })?;
-    let node = &handle_for(node, &params).map_err(|problem| ImportFailure { problem, lines: 0 })?;
     if repeat::is_resent(&head.headers) {
         node.require(Feature::StagedImports, Instant::now() + params.timeout).await.map_err(|error| {
             let problem = request_error_to_problem(&error, RequestKind::Write, &node.status().cluster());
             ImportFailure { problem, lines: 0 }
         })?;
     }
-    // The cordon of a restore keeps all newer writes out.
-    let guard = if params.restore_attempt.is_some() {
-        RepeatGuard::None
-    } else {
-        RepeatGuard::of_request(node, &head.headers).map_err(|problem| ImportFailure { problem, lines: 0 })?
-    };
+    let guard = RepeatGuard::of_request(node, &head.headers).map_err(|problem| ImportFailure { problem, lines: 0 })?;
     let before = params.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
@@ -228,15 +221,6 @@ pub(super) async fn run_import(
     Ok(response)
 }
 
-/// Returns the node handle that writes the imported lines: a restore's handle, if the import is part of a restore.
-fn handle_for(node: &Node, params: &ImportParams) -> Result<Node, Box<Problem>> {
-    let is_admin = node.caller_rights_if_restricted().is_ok_and(|rights| rights.is_none());
-    if params.restore_attempt.is_some() && !is_admin {
-        return Err(ErrorCode::Forbidden.with_detail("a restore takes an administrator"));
-    }
-    Ok(node.for_restore(params.restore_attempt))
-}
-
 fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, Box<Problem>> {
     auth::check_origin(headers)?;
     body::reject_content_encoding(headers)?;
@@ -246,9 +230,8 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
         return Err(ErrorCode::NotNdjson.with_hint(detail, EXAMPLE));
     }
     list::require_proxy_route_mode(headers)?;
-    let known = [QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Restore, QueryParam::Timeout];
+    let known = [QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Timeout];
     let query = QueryParams::parse(uri, &known)?;
-    let restore_attempt = query.number(QueryParam::Restore)?;
     let timeout = query.timeout(limits::TIMEOUT_MAX)?;
     let if_absent = query.parse_bool_param(QueryParam::IfAbsent)?;
     let first_line = match query.get(QueryParam::FirstLine) {
@@ -267,7 +250,7 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
         value.to_str().ok().and_then(ImportPart::parse).ok_or_else(refusal)
     });
     let (db, part) = (query.db()?.unwrap_or_default(), part.transpose()?);
-    Ok(ImportParams { db, first_line, if_absent, restore_attempt, part, timeout })
+    Ok(ImportParams { db, first_line, if_absent, part, timeout })
 }
 
 /// More lines than any file has, as the OpenAPI document states; sums with it cannot overflow.

@@ -108,7 +108,6 @@ fn import_parameters_are_parsed_or_refused() {
         db: Database::ZERO,
         first_line: 7,
         if_absent: true,
-        restore_attempt: None,
         part: None,
         timeout: Duration::from_secs(5),
     };
