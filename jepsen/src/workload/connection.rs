@@ -16,6 +16,8 @@
 //! so an unanswered one is a `fail`. The table for the Redis protocol is in [`super::redis`],
 //! and that for memcached's in [`super::memcached`].
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use steadfast_client::api::problem::{Outcome, Problem};
 use steadfast_client::incr::Incr;
@@ -111,7 +113,7 @@ impl WorkloadConnection {
             WritePrecondition::Unchanged(observed) => Condition::EtagIs(observed.etag),
         };
         let body = Bytes::from(format!("{value:0bytes$}"));
-        let stored = client.put(key.as_bytes(), body, ttl_ms, &condition).await?;
+        let stored = client.put(key.as_bytes(), body, ttl_ms.map(Duration::from_millis), &condition).await?;
         let revision = Some(stored.revision);
         let payload =
             HistoryEventPayload { revision, ttl_ms: stored.expires_in_ms, ..payload_from_metadata(&stored.facts) };
