@@ -7,6 +7,7 @@
 //!   across_shards, coordination   those that came with 0.3
 //!   contents   everything that a client can see, to compare
 //!   archives   opens the data directories in tests/released, restores their backups, and records new ones
+//!   founders   `cluster init` between two releases
 //!   upgrade    rolling upgrades and rollbacks
 //! ```
 
@@ -14,6 +15,7 @@ mod across_shards;
 mod archives;
 mod contents;
 mod coordination;
+mod founders;
 mod releases;
 mod session;
 mod upgrade;

@@ -21,9 +21,10 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use rand::RngExt;
 use steadfast_codec::limits;
-use steadfast_codec::types::{ClusterId, NodeId, SlotMapEpoch};
+use steadfast_codec::types::{ClusterId, NodeId, ReleaseVersion, SlotMapEpoch};
 use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, INIT_META_SHARD, UNCLAIM};
 use steadfast_raft::node::api::{BootstrapError, BootstrapRequest, BootstrappedCluster};
+use steadfast_raft::node::build_release;
 use steadfast_raft::node::context::{NodeContext, RoutingTable};
 use steadfast_raft::node::directory::identity::BootstrapClaimError;
 use steadfast_raft::node::replicas::LocalReplicas;
@@ -155,7 +156,11 @@ impl ClusterBootstrapper {
             if let Some(why) = self.membership.advertised_address_conflict().await {
                 return Err(BootstrapError::BadRequest(format!("{why}; nothing was changed")));
             }
-            self.check_nodes_unclaimed(&claim).await
+            self.check_nodes_unclaimed(&claim).await?;
+            self.check_releases(&claim).await.map_err(|failure| match failure {
+                BootstrapClaimFailure::Refused(why) => BootstrapError::Conflict(format!("{why}; nothing was changed")),
+                BootstrapClaimFailure::Unknown(why) => BootstrapError::NotBegun(format!("{why}; nothing was changed")),
+            })
         });
         free.await.unwrap_or_else(|_elapsed| {
             let why = "not every listed node responded in time; nothing was changed: check that \
@@ -210,6 +215,22 @@ impl ClusterBootstrapper {
         Ok(())
     }
 
+    /// Checks that no founder of a cluster with automatic shards runs an earlier release than this node. It would take the
+    /// claim, and might then stop at the entry with the first map.
+    async fn check_releases(&self, claim: &BootstrapClaim) -> Result<(), BootstrapClaimFailure> {
+        for (_, address) in other_claimed_nodes(claim).filter(|_| claim.has_auto_shards()) {
+            let info = self.ctx.transport().fetch_node_info(address).await;
+            let build = info.map_err(|error| BootstrapClaimFailure::Unknown(error.to_string()))?.build;
+            if ReleaseVersion::parse(&build).is_none_or(|release| release < build_release()) {
+                return Err(BootstrapClaimFailure::Refused(format!(
+                    "{address} runs {build}; start all nodes of a new cluster with release {}, or give a number of shards",
+                    build_release()
+                )));
+            }
+        }
+        Ok(())
+    }
+
     fn own_id_in_list(&self, nodes: &[(NodeId, PeerAddress)]) -> Result<NodeId, BootstrapError> {
         let me = &self.ctx.config.peer_advertise;
         let own = nodes.iter().find(|(_, address)| address == me);
@@ -240,6 +261,8 @@ impl ClusterBootstrapper {
     }
 
     async fn claim_other_nodes(&self, claim: &BootstrapClaim) -> Result<(), BootstrapClaimFailure> {
+        // A bootstrap that is resumed may meet other programs than it began with.
+        self.check_releases(claim).await?;
         for (node, address) in other_claimed_nodes(claim) {
             let theirs = BootstrapClaim { node: *node, ..claim.clone() };
             match self.ctx.call_for_bootstrap(address, CLAIM, &theirs).await {

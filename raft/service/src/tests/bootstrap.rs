@@ -197,19 +197,21 @@ fn first_map_has_automatic_shards_wherever_the_bootstrap_is_interrupted() {
         with_hosts(3, |mut hosts, fabric| async move {
             fabric.set_latency(Duration::from_millis(2), Duration::from_millis(9));
             let mut tables = hosts[1].node.inner.ctx.watch_routing_table();
-            let first_map = tokio::spawn(async move {
+            let is_first_map_automatic = async {
                 let table = tables.wait_for(|table| table.has_cluster_map()).await.expect("the node runs");
                 table.cluster_map().has_auto_shards()
-            });
-            let first = timeout(step * Duration::from_millis(130), bootstrap_with_shards(&hosts[0], None)).await;
-            assert!(!matches!(first, Ok(Err(_))), "{first:?}");
-            let host = hosts.remove(0);
-            hosts.insert(0, host.crash_and_restart(&fabric, 0).await);
-            let deadline = Instant::now() + 3 * PATIENCE;
-            while let Err(error) = bootstrap_with_shards(&hosts[0], None).await {
-                assert!(Instant::now() < deadline, "step {step}: {error}");
-            }
-            assert!(first_map.await.expect("it does not panic"), "step {step}");
+            };
+            let interrupt_and_resume = async {
+                let first = timeout(step * Duration::from_millis(130), bootstrap_with_shards(&hosts[0], None)).await;
+                assert!(!matches!(first, Ok(Err(_))), "{first:?}");
+                let host = hosts.remove(0);
+                hosts.insert(0, host.crash_and_restart(&fabric, 0).await);
+                let deadline = Instant::now() + 3 * PATIENCE;
+                while let Err(error) = bootstrap_with_shards(&hosts[0], None).await {
+                    assert!(Instant::now() < deadline, "step {step}: {error}");
+                }
+            };
+            assert!(tokio::join!(biased; is_first_map_automatic, interrupt_and_resume).0, "step {step}");
             assert_eq!(shards_seen_by(&hosts[0]), (true, 1));
             assert!(hosts[0].node.admin().membership_operations().is_empty(), "there is no second step");
         });
