@@ -1,4 +1,4 @@
-# From source: docker build -f deploy/Dockerfile -t steadfast:0.6.0 .
+# From source: docker build -f deploy/Dockerfile -t steadfast:0.7.0 .
 # Debug symbols: docker build -f deploy/Dockerfile --target debug --output target/debian .
 # deploy/release makes the image from static programs instead, without compiling or running anything in it.
 ARG FILES=compiled

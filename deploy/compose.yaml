@@ -12,7 +12,7 @@ x-settings: &settings
   STEADFAST_CLUSTER_SIZE: "3"
 
 x-node: &node
-  image: steadfast:0.6.0
+  image: steadfast:0.7.0
   build: { context: .., dockerfile: deploy/Dockerfile }
   restart: on-failure
   stop_grace_period: 15s

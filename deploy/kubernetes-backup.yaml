@@ -30,7 +30,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           containers:
             - name: backup
-              image: steadfast:0.6.0
+              image: steadfast:0.7.0
               command: [/usr/lib/steadfast/backup, /backups]
               env:
                 - { name: KEEP, value: "48" }

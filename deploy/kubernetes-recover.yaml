@@ -18,7 +18,7 @@ spec:
     seccompProfile: { type: RuntimeDefault }
   containers:
     - name: recover
-      image: steadfast:0.6.0
+      image: steadfast:0.7.0
       command: [sleep, "86400"]
       env:
         # The command works on a copy of each snapshot.

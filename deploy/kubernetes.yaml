@@ -118,7 +118,7 @@ spec:
             weight: 100
       containers:
         - name: steadfast
-          image: "steadfast:0.6.0"
+          image: "steadfast:0.7.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

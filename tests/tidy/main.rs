@@ -46,7 +46,7 @@ const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast", "bench cli config data dev jepsen server state sys"),
     ("steadfast-backup", "client codec lua rdb state sys"),
     ("steadfast-bench", "cli"),
-    ("steadfast-cli", "client rdb"),
+    ("steadfast-cli", "client codec rdb"),
     ("steadfast-cluster", "client codec io raft state sys"),
     ("steadfast-config", "client codec io raft sys"),
     ("steadfast-data", "backup cli client codec config io raft rdb service state sys"),
@@ -195,13 +195,19 @@ fn check_boxed_border(source: &RepoFile) -> Vec<String> {
     complaints
 }
 
-/// Code asks for a feature. Only the table of features and the state machine, which replays old entries, name releases.
+/// Only the tables of features and of rules name releases, and no name is kept for old programs.
 fn check_named_releases(source: &RepoFile) -> Vec<String> {
-    if source.path.starts_with("raft/state/") {
-        return Vec::new();
-    }
-    let named = source.code_lines().filter(|(_, line)| line.contains("ReleaseVersion::V0_"));
-    named.map(|(number, _)| format!("{}:{number}: ask for a `Feature`", source.path)).collect()
+    const TABLES: &[&str] = &["raft/codec/src/types.rs", "raft/codec/src/feature.rs", "raft/state/src/rules.rs"];
+    let is_table = TABLES.contains(&source.path.as_str());
+    let advice = |line: &str| match line {
+        _ if !is_table && line.contains("ReleaseVersion::V0_") => Some("ask for a `Feature` or a `Rule`"),
+        _ if line.contains(concat!("#[", "deprecated")) => Some("delete the old name, with a step in the changelog"),
+        _ => None,
+    };
+    source
+        .code_lines()
+        .filter_map(|(number, line)| Some(format!("{}:{number}: {}", source.path, advice(line)?)))
+        .collect()
 }
 
 /// A file is short enough to be read at one go.
@@ -429,6 +435,14 @@ mod bite {
     fn named_release_rule_catches_violations() {
         let router = "raft/src/routing/router.rs";
         assert_rule_catches(check_named_releases, router, "ReleaseVersion::V0_3 <= it", "it.has(Feature::Sessions)");
+        let state = "raft/state/src/machine/mod.rs";
+        assert_rule_catches(
+            check_named_releases,
+            state,
+            "ReleaseVersion::V0_3 <= it",
+            "it.follows(Rule::ExtendedKeys)",
+        );
+        assert_rule_catches(check_named_releases, router, concat!("#[", "deprecated]"), "#[must_use]");
     }
 
     #[test]

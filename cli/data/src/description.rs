@@ -13,7 +13,7 @@ pub(crate) fn describe(backup: &CheckedBackup, file: Option<&Path>) -> BackupDes
         file: file.map(Path::to_owned),
         file_bytes: *file_bytes,
         cluster: header.cluster.to_string(),
-        release: header.release.max(map.release()).to_string(),
+        release: header.release.max(map.recorded_release()).to_string(),
         taken_at_ms: header.taken_at.0,
         shards: shards.len() - 1,
         keys: shards.iter().fold(0, |sum, shard| shard.keys.saturating_add(sum)),

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
-use steadfast_client::api::backup::StoredBackup;
 use steadfast_client::api::jobs::{JobKind, JobReportRequest, JobView};
 use steadfast_client::{Client, ClientError};
 use steadfast_state::entry::jobs::PLACE_BYTES_MAX;
@@ -12,7 +11,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::archive::is_in_s3;
 use crate::environment::say;
-use crate::load::cluster::is_of_older_node;
 use crate::pending::directory_of;
 
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(15);
@@ -76,15 +74,9 @@ impl JobReporter {
         }
     }
 
-    /// Returns the cluster's jobs, of which an older release knows none.
+    /// Returns the cluster's jobs.
     pub(crate) async fn report(&self, taken_at_ms: u64) -> Result<Vec<JobView>, ClientError> {
-        match self.client.report_job(&self.request(taken_at_ms)).await {
-            Err(error) if is_of_older_node(&error) && self.kind == JobKind::Standby => Ok(Vec::new()),
-            Err(error) if is_of_older_node(&error) => {
-                self.client.record_backup(StoredBackup { taken_at_ms }).await.map(|()| Vec::new())
-            }
-            reported => reported.map(|view| view.jobs),
-        }
+        self.client.report_job(&self.request(taken_at_ms)).await.map(|view| view.jobs)
     }
 
     /// Reports a stream's mark, if it is time for that or the mark `is_last`.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use steadfast_codec::types::ReleaseVersion;
 use tokio::time::{Instant, sleep};
 
 use super::args::{parse_node_id, parse_wait_duration};
@@ -80,8 +81,9 @@ impl MayStopArgs {
 
     /// Judges a cluster that serves.
     fn judge(&self, report: &ClusterReport) -> Result<CliCommandResult, CliError> {
-        let mut back = Vec::new();
-        for node in self.members(report)? {
+        let (members, mut back) = (self.members(report)?, Vec::new());
+        check_releases(report, &members)?;
+        for node in members {
             if let Some(why) = report.why_may_not_stop(node, &back) {
                 let unwell = report.nodes.iter().filter(|it| !it.well && it.id != node && !back.contains(&it.id));
                 let states: String = unwell.map(|it| format!("; n{} is {}", it.id, it.state)).collect();
@@ -107,6 +109,21 @@ impl MayStopArgs {
             )),
             Some(_) | None => Ok(members),
         }
+    }
+}
+
+/// Refuses the first step of a rolling upgrade that skips a release. A node that already runs this build may stop, so
+/// that it can go back.
+fn check_releases(report: &ClusterReport, stopping: &[u32]) -> Result<(), CliError> {
+    let release_of = |node: &NodeSummary| node.version.as_deref().and_then(ReleaseVersion::parse);
+    let is_upgrade = (report.nodes.iter().filter(|node| stopping.contains(&node.id)))
+        .any(|node| release_of(node).is_some_and(|release| release < ReleaseVersion::LATEST));
+    match report.nodes.iter().filter_map(release_of).find_map(ReleaseVersion::conflict_with_latest) {
+        Some(what) if is_upgrade => Err(CliError::Refused {
+            what,
+            advice: "to restart a node without an upgrade, ask the `node may-stop` of its own release".to_owned(),
+        }),
+        Some(_) | None => Ok(()),
     }
 }
 

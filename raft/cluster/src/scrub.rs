@@ -8,8 +8,8 @@ use std::{fmt, io};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
+use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::replicas::LocalReplicas;
@@ -56,7 +56,7 @@ impl Scrubber {
     }
 
     pub(crate) async fn ask_for_comparison(&self, shard: &Shard) {
-        if shard.is_leader() && self.ctx.routing_table().cluster_map().release().has(Feature::StateComparison) {
+        if shard.is_leader() {
             let shard = shard.group().shard;
             let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
             let request = ShardAdminCommandRequest { shard, command: LogCommand::Meta(MetaCommand::CompareStates) };

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-/// Longest key that HTTP names, and that releases before 0.3 store.
+/// Longest key that HTTP names, and that has the short encoding.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
 /// Longest key of any kind: the most that the setting `key_bytes_max` can allow.
 pub const LONG_KEY_BYTES_MAX: usize = 256 << 10;
 /// The default of the setting `key_bytes_max`.
 pub const LONG_KEY_BYTES_DEFAULT: usize = 64 << 10;
-/// Longest value of release 0.2, and the lowest `value_bytes_max`. Such a value fits in an entry and in a page.
+/// The lowest `value_bytes_max`. Such a value fits in an entry and in a page.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// The highest `value_bytes_max`: what was stored stays readable if the setting is lowered.
 pub const LARGE_VALUE_BYTES_MAX: usize = 256 << 20;
@@ -36,8 +36,8 @@ impl RequestLimits {
         command_args_max: 1 << 20,
         transaction_commands_max: 100_000,
     };
-    /// What release 0.2 can apply.
-    pub const V0_2: Self = Self {
+    /// The lowest values of the settings. A request within them fits into one log entry.
+    pub const LOWEST: Self = Self {
         value_bytes_max: VALUE_BYTES_MAX,
         request_bytes_max: TRANSACTION_BYTES_MAX,
         command_args_max: CALL_ARGS_MAX,
@@ -70,9 +70,9 @@ pub struct ScriptLimits {
 
 impl ScriptLimits {
     pub const DEFAULT: Self =
-        Self { time_max: Duration::from_secs(5), bytes_max: 256 << 20, writes_max: 4_000_000, ..Self::V0_3 };
-    /// The limits of release 0.3, which hold until all nodes run a later one.
-    pub const V0_3: Self = Self {
+        Self { time_max: Duration::from_secs(5), bytes_max: 256 << 20, writes_max: 4_000_000, ..Self::LOWEST };
+    /// The limits of work that no setting governs, such as loading a library. No setting allows less memory.
+    pub const LOWEST: Self = Self {
         time_max: Duration::from_millis(500),
         brief_time_max: Duration::from_millis(20),
         bytes_max: 64 << 20,
@@ -82,7 +82,7 @@ impl ScriptLimits {
 
 impl Default for ScriptLimits {
     fn default() -> Self {
-        Self::V0_3
+        Self::LOWEST
     }
 }
 
@@ -110,7 +110,7 @@ pub const ENTRY_COMMANDS_MAX: usize = 1_024;
 pub const ENTRY_BYTES_MAX: usize = 2 << 20;
 /// Most checks and steps of one transaction.
 pub const TRANSACTION_ITEMS_MAX: usize = 1_000;
-/// Most keys that a Redis client watches, or waits for. Before 0.4 it can watch `TRANSACTION_ITEMS_MAX`.
+/// Most keys that a Redis client watches, or waits for.
 pub const WATCHED_KEYS_MAX: usize = u16::MAX as usize;
 /// Largest transaction that is logged in one piece: alone it fills an entry.
 pub const TRANSACTION_BYTES_MAX: usize = ENTRY_BYTES_MAX - (1 << 10);
@@ -122,13 +122,11 @@ pub const COMMAND_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + COMMAND_HEADER_BYTE
 pub const PIECE_BYTES: usize = 512 << 10;
 /// Log time after its last piece at which an upload is dropped. Apply reads it: replicas must agree.
 pub const UPLOAD_IDLE_MS_MAX: u64 = 10_000;
-/// Most keys that one entry deletes for their prefix, while a node still runs 0.2.
-pub const DELETED_PER_ENTRY_MAX: usize = 256;
 /// Most keys of a shard whose deletion by prefix has an event for each. With more, watchers see a gap.
 pub const DELETED_WITH_EVENTS_MAX: usize = SCAN_VISITS_MAX;
 /// Most calls executed atomically in one batch.
 pub const BATCH_CALLS_MAX: usize = 1_024;
-/// Most writes of a script while a node still runs 0.2. They are in its entry, one by one.
+/// Most calls in a list with a 16-bit count.
 pub const SCRIPT_WRITES_MAX: usize = 1 << 14;
 /// Most reply bytes of a script's writes, which only the script sees. It is written into each entry: replicas of
 /// different versions must agree on it.
@@ -153,7 +151,7 @@ pub const SCRIPT_BRIEF_ROUND_TRIPS_MAX: usize = 256;
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(2);
 /// Most bytes of scripts that a node caches, for clients that send their hash; the oldest go first.
 pub const SCRIPTS_BYTES_MAX: usize = 32 << 20;
-/// Most arguments of a call in release 0.2, and of one that a script makes.
+/// The lowest `command_args_max`, and the most arguments of a call that a script makes.
 pub const CALL_ARGS_MAX: usize = 1 << 14;
 /// Most bytes of a call's reply, at the first attempt. It is written into each entry: replicas of different versions
 /// must agree on it.
@@ -347,8 +345,6 @@ pub const LIBRARIES_BYTES_MAX: usize = 1 << 20;
 pub const LIBRARY_FUNCTIONS_MAX: usize = 1_000;
 /// Longest handshake message after its fixed head. It must hold [`BOOTS_KEPT_MAX`] nonces.
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
-/// Most connections for forwarded reads that a node of release 0.3 or 0.4 opens to one peer.
-pub const READ_CONNECTIONS_PER_PEER_MAX: usize = 7;
 /// Most accepted peer connections.
 pub const CONNECTIONS_MAX: usize = 4 * NODES_MAX + HANDSHAKES_INFLIGHT_MAX;
 /// File descriptors reserved for the log, snapshots and peer connections, which clients cannot use.

@@ -149,15 +149,34 @@ pub struct ReleaseVersion {
 }
 
 impl ReleaseVersion {
-    /// The oldest release whose data and nodes later ones must support.
+    /// The oldest release. Every later one opens its data.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
     pub const V0_2: Self = Self { major: 0, minor: 2 };
     pub const V0_3: Self = Self { major: 0, minor: 3 };
     pub const V0_4: Self = Self { major: 0, minor: 4 };
     pub const V0_5: Self = Self { major: 0, minor: 5 };
     pub const V0_6: Self = Self { major: 0, minor: 6 };
+    pub const V0_7: Self = Self { major: 0, minor: 7 };
+    /// The only other release beside which this build runs.
+    pub const PREVIOUS: Self = Self::V0_6;
     /// The release of this build.
-    pub const LATEST: Self = Self::V0_6;
+    pub const LATEST: Self = Self::V0_7;
+
+    /// Does what `<` does, in constants.
+    pub const fn precedes(self, other: Self) -> bool {
+        self.major < other.major || self.major == other.major && self.minor < other.minor
+    }
+
+    /// Says why a node of this release cannot be in one cluster with this build, if so, and what to do instead.
+    pub fn conflict_with_latest(self) -> Option<String> {
+        let (previous, latest) = (Self::PREVIOUS, Self::LATEST);
+        (self < previous).then(|| {
+            format!(
+                "release {self} cannot run beside {latest}; first upgrade all nodes to {previous}, or stop them all \
+                 and start them with {latest}"
+            )
+        })
+    }
 
     /// Parses the release from a version like `0.2.1`.
     pub fn parse(version: &str) -> Option<Self> {

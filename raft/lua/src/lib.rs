@@ -73,7 +73,7 @@ const LUA_ARG_BYTES: usize = 48;
 /// Compiled scripts cached per interpreter.
 const COMPILED_SCRIPTS_MAX: usize = 500;
 /// The memory in which a script is compiled.
-const COMPILING_BYTES_MAX: usize = ScriptLimits::V0_3.bytes_max;
+const COMPILING_BYTES_MAX: usize = ScriptLimits::LOWEST.bytes_max;
 /// An interpreter is replaced if it keeps more memory than this between scripts.
 const KEPT_BYTES_MAX: usize = 16 << 20;
 /// If a script leaves more garbage than this, it is collected at once: the thread may run no other script for long.

@@ -620,7 +620,7 @@ fn script_over_the_brief_time_limit_rolls_back_its_batch() {
     let mut state = state_with_all_slots();
     assert_eq!(apply_on_both_replicas(&mut state, batch(ScriptTimeLimit::Brief)), RedisReply::Failed(NEEDS_FULL_RUN));
     assert_eq!(state.key_count(), 0);
-    let tried = ScriptTimeLimit::AfterTrial(vec![(1, timeout_error(ScriptLimits::V0_3))].into());
+    let tried = ScriptTimeLimit::AfterTrial(vec![(1, timeout_error(ScriptLimits::LOWEST))].into());
     assert_eq!(apply_on_both_replicas(&mut state, batch(tried)), RedisReply::Integer(1));
     assert_eq!(state.key_count(), 1);
 }

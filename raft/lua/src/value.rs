@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
-use steadfast_codec::{Feature, limits};
+use steadfast_codec::limits;
 use steadfast_state::commands::number::{float_for_client, format_float};
-use steadfast_state::entry::call::{RedisReply, VERBATIM_PREFIX_BYTES};
+use steadfast_state::entry::call::{RedisReply, SCRIPT_DEPTH_MAX, VERBATIM_PREFIX_BYTES};
 use steadfast_state::failure::Failure;
 use steadfast_state::limit::SCRIPT_REPLY_TOO_LARGE;
 
@@ -78,18 +78,14 @@ pub(super) fn reply_to_lua(lua: &Lua, output: &RedisReply, running: &ScriptRunSt
 }
 
 pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<RedisReply, Failure> {
-    let has_all_types = running.stage.borrow().release().has(Feature::LuaResp3);
     let bytes_left = limits::REPLY_BYTES_MAX.max(running.stage.borrow().reply_bytes_max());
-    let depth_max = running.stage.borrow().reply_depth_max();
     let item_bytes_min = running.stage.borrow().item_bytes_min().into();
-    LuaToRedisReplyConverter { running, has_all_types, bytes_left, item_bytes_min }.convert(value, depth_max)
+    LuaToRedisReplyConverter { running, bytes_left, item_bytes_min }.convert(value, SCRIPT_DEPTH_MAX)
 }
 
 /// A reply being built. A shared table is counted once per reference.
 struct LuaToRedisReplyConverter<'a> {
     running: &'a ScriptRunState,
-    /// Whether the release that the script runs under has booleans, big numbers and verbatim text in replies.
-    has_all_types: bool,
     bytes_left: usize,
     item_bytes_min: usize,
 }
@@ -104,7 +100,7 @@ impl LuaToRedisReplyConverter<'_> {
             Value::Integer(number) => RedisReply::Integer(*number),
             #[expect(clippy::cast_possible_truncation, reason = "as in Redis, a fraction is cut off")]
             Value::Number(number) => RedisReply::Integer(*number as i64),
-            Value::Boolean(value) if self.has_all_types && self.running.is_resp3.get() => RedisReply::Boolean(*value),
+            Value::Boolean(value) if self.running.is_resp3.get() => RedisReply::Boolean(*value),
             Value::Boolean(true) => RedisReply::Integer(1),
             _ => RedisReply::Nil,
         };
@@ -139,9 +135,7 @@ impl LuaToRedisReplyConverter<'_> {
         if let Some(number) = as_number(&field("double")?) {
             return Ok(RedisReply::Number(format_float(number)));
         }
-        if self.has_all_types
-            && let Some(reply) = as_big_number_or_verbatim(table).map_err(failed)?
-        {
+        if let Some(reply) = as_big_number_or_verbatim(table).map_err(failed)? {
             self.charge_bytes(reply.approx_bytes())?;
             return Ok(reply);
         }

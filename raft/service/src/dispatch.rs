@@ -20,7 +20,7 @@ use steadfast_io::wal::WalReservation;
 use steadfast_raft::node::fitness::PING;
 use steadfast_raft::node::leaders::transfer::OPERATOR_TRANSFER;
 use steadfast_raft::node::replicas::children::CHILD_PROGRESS;
-use steadfast_raft::node::replicas::memory::{KEY_USES, MEMORY_BUDGET, SIZED_MEMORY_BUDGET};
+use steadfast_raft::node::replicas::memory::{KEY_USES, MEMORY_BUDGET};
 use steadfast_raft::replica::Shard;
 use steadfast_raft::replica::election::backlog::AWAIT_APPLIED;
 use steadfast_raft::replica::network::serve::serve_raft;
@@ -34,7 +34,7 @@ use steadfast_raft::routing::confirm::CONFIRM_LEADERSHIP;
 use steadfast_raft::routing::final_outcome::FINAL_OUTCOME;
 
 use super::census::Census;
-use super::commands::scripts::{LASTING_KILL, SCRIPT_CACHE, SCRIPT_KILL};
+use super::commands::scripts::{SCRIPT_CACHE, SCRIPT_KILL};
 use super::events::pubsub::census::SUBSCRIBER_COUNTS;
 use super::events::pubsub::notifications::{NOTIFY_FLAGS, NotifySetting};
 use super::events::pubsub::pieces::PUBLISH;
@@ -46,7 +46,7 @@ use super::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use super::keys::idle_times::IDLE_TIMES;
 use super::keys::views::VIEW;
 use super::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS, InspectionTopic};
-use super::status::key_counts::{KEY_AND_HASH_COUNTS, KEY_COUNTS, KeyCounts, count_keys};
+use super::status::key_counts::{KEY_COUNTS, KeyCounts, count_keys};
 use super::status::probe::PROBE_HISTORY;
 use super::{Node, NodeInner};
 
@@ -135,12 +135,8 @@ impl NodeInner {
                 PIN_RELEASE.serve(body, async move |release| self.membership.handle_pin_release(release).await)
             }
             Kind::FetchMap => FETCH_MAP.serve(body, move |()| ready(Ok(self.membership.handle_fetch_map()))),
-            Kind::MemoryBudget => MEMORY_BUDGET.serve(body, move |growth| {
-                self.replicas.handle_memory_budget(from, group, growth);
-                ready(Ok(()))
-            }),
-            Kind::SizedMemoryBudget => SIZED_MEMORY_BUDGET.serve(body, move |(replica_bytes, growth)| {
-                self.replicas.handle_sized_memory_budget(from, group, replica_bytes, growth);
+            Kind::MemoryBudget => MEMORY_BUDGET.serve(body, move |(replica_bytes, growth)| {
+                self.replicas.handle_memory_budget(from, group, replica_bytes, growth);
                 ready(Ok(()))
             }),
             Kind::KeyUses => KEY_USES.serve(body, move |uses| {
@@ -156,8 +152,7 @@ impl NodeInner {
                 SUBSCRIBER_COUNTS.serve(body, move |it| ready(Ok(self.channels.apply_update(from, it))))
             }
             Kind::Waiters => WAITERS.serve(body, move |it| ready(Ok(self.waiters.apply_update(from, it)))),
-            Kind::KeyCounts => KEY_COUNTS.serve(body, async move |()| self.count_keys_alone(group).await),
-            Kind::KeyAndHashCounts => KEY_AND_HASH_COUNTS.serve(body, async move |()| self.count_keys(group).await),
+            Kind::KeyCounts => KEY_COUNTS.serve(body, async move |()| self.count_keys(group).await),
             Kind::NotifyFlags => NOTIFY_FLAGS.serve(body, async move |it| self.set_notify_flags(it).await),
             Kind::ShardEvents => {
                 SHARD_EVENTS.serve(body, async move |it| self.feed.handle_shard_events(group, it).await)
@@ -171,8 +166,7 @@ impl NodeInner {
             }
             Kind::FinalOutcome => FINAL_OUTCOME.serve(body, move |it| ready(Ok(self.router.final_outcome_here(it)))),
             Kind::ScriptCache => SCRIPT_CACHE.serve(body, move |it| ready(Ok(self.scripts.handle_peer_request(it)))),
-            Kind::ScriptKill => SCRIPT_KILL.serve(body, move |()| ready(Ok(self.kill_slow_scripts()))),
-            Kind::LastingKill => LASTING_KILL.serve(body, move |it| ready(Ok(self.kill_scripts(&it)))),
+            Kind::ScriptKill => SCRIPT_KILL.serve(body, move |it| ready(Ok(self.kill_scripts(&it)))),
             Kind::CacheMemoryLimit => CACHE_MEMORY_LIMIT.serve(body, move |()| {
                 ready(Ok(self.memory_bytes_max().map(|bytes| bytes + self.ctx.config.settings.lendable_bytes)))
             }),
@@ -201,15 +195,6 @@ impl NodeInner {
 
     async fn count_keys(&self, group: GroupId) -> Result<Repeated<KeyCounts>, PeerRequestRefusal> {
         Ok(Repeated(count_keys(&self.replica_or_refuse(group)?).await))
-    }
-
-    async fn count_keys_alone(&self, group: GroupId) -> Result<Repeated<(u64, u64)>, PeerRequestRefusal> {
-        let Repeated(counts) = self.count_keys(group).await?;
-        Ok(Repeated(counts.iter().map(|it| (it.keys, it.expiring_keys)).collect()))
-    }
-
-    fn kill_slow_scripts(&self) -> bool {
-        !self.replicas.script_runner.kill_slow_scripts().is_empty()
     }
 
     fn kill_scripts(&self, Repeated(ids): &Repeated<u64>) -> Repeated<u64> {

@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use rand::RngExt as _;
 use sha2::{Digest, Sha256};
 use steadfast_codec::types::{Key, Revision, Slot, TtlMs};
-use steadfast_codec::{Encode, Feature, limits};
+use steadfast_codec::{Encode, limits};
 use steadfast_lua::library::called_function;
 use steadfast_lua::sha1_hex;
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal};
@@ -17,6 +17,7 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::entry::session::{Fence, SessionCommand, SessionId, SessionOperation};
 use steadfast_state::permissions::CommandPermission;
+use steadfast_state::rules::Rule;
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime;
 use tokio::time::Instant;
@@ -148,7 +149,7 @@ impl Node {
     ) -> BoxFuture<'a, Result<bool, RequestError>> {
         Box::pin(async move {
             let key = self.modifiers.as_ref().and_then(|it| it.idempotency_key.as_ref());
-            let Some(key) = key.filter(|_| self.cluster_has(Feature::WriteModifiers)) else { return Ok(true) };
+            let Some(key) = key else { return Ok(true) };
 
             // Programs send one key with all requests of a job, so each effect gets a record of its own.
             let mut hash = Sha256::new();
@@ -177,7 +178,7 @@ impl Node {
         let predicate = Predicate::RevisionIs(Revision(runtime::task_rng().random()));
         let conditions = vec![Condition { key: beside, predicate }];
         let mut request = WriteRequest::transaction(conditions, Vec::new(), Vec::new(), 0);
-        Box::pin(node.add_modifiers(&mut request, deadline)).await?;
+        node.add_modifiers(&mut request)?;
         let response = self.inner.router.send(&request, ForwardingMode::Proxy, deadline).await?;
         node.count_idempotency_record(&request, &response.body);
         match check_modifiers_held(&request, &response.body) {
@@ -187,12 +188,7 @@ impl Node {
     }
 
     /// Adds the modifiers of this handle to a request. A batch's options must not be filled in yet.
-    pub(super) async fn add_modifiers(
-        &self,
-        request: &mut WriteRequest,
-        deadline: Instant,
-    ) -> Result<(), RequestError> {
-        self.require(Feature::WriteModifiers, deadline).await?;
+    pub(super) fn add_modifiers(&self, request: &mut WriteRequest) -> Result<(), RequestError> {
         let WriteModifiers { fence, outer_fences, session, restore_attempt, .. } =
             self.modifiers.as_deref().cloned().unwrap_or_default();
         let mut modifiers = RequestModifiers {
@@ -201,7 +197,7 @@ impl Node {
             restore_attempt,
             ..RequestModifiers::default()
         };
-        if modifiers.fence.is_some() && !outer_fences.is_empty() && self.cluster_has(Feature::OuterFences) {
+        if modifiers.fence.is_some() && !outer_fences.is_empty() {
             // A script may write as a user who knows nothing of the outer locks, which is no reason to refuse it.
             let rights = self.caller_rights_if_restricted()?;
             let may_check = |fence: &Fence| {
@@ -220,7 +216,6 @@ impl Node {
         // A first attempt under release 0.4 was recorded by its functions' code.
         if let Some(by_code) = modifiers.idempotency
             && request.calls().any(|call| called_function(call).is_some())
-            && self.cluster_has(Feature::FunctionFingerprints)
             && !self.has_record_here(&by_code)
         {
             let by_name = fingerprint(request, &modifiers, name_function_or_script);
@@ -231,8 +226,7 @@ impl Node {
             if self.seems_reused_here(idempotency, Slot::for_key_bytes(request.record_key())) {
                 idempotency.table_bytes_max = 0;
             }
-            modifiers.has_slotted_record =
-                restore_attempt.is_none() && self.cluster_has(Feature::SlottedIdempotencyRecords);
+            modifiers.has_slotted_record = restore_attempt.is_none();
         }
         request.modifiers = modifiers.boxed();
         Ok(())
@@ -356,8 +350,8 @@ fn check_key_lengths(request: &WriteRequest, is_sequential: bool) -> Result<(), 
 fn fingerprint(request: &WriteRequest, modifiers: &RequestModifiers, name_script: fn(&mut KeyCommand)) -> u64 {
     let mut same = WriteRequest { modifiers: None, ..request.clone() };
     if let Some(options) = same.batch_options_mut() {
-        *options =
-            BatchExecutionContext { release: Feature::WriteModifiers.release(), ..BatchExecutionContext::default() };
+        // Stored records hold this hash, so the release in it never changes.
+        *options = BatchExecutionContext { release: Rule::NamedReleases.release(), ..BatchExecutionContext::default() };
         same.conditions.clear();
         for command in &mut same.commands {
             name_script(command);

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use steadfast_codec::SlotSet;
 use steadfast_codec::types::{NodeId, ShardId, Slot};
-use steadfast_codec::{Feature, SlotSet};
 use steadfast_raft::node::api::{RequestRefusal, ShardRoute};
 use steadfast_raft::replica::Shard;
 use steadfast_state::entry::node_groups::{NodeGroup, NodeGroups};
@@ -132,8 +132,7 @@ impl Node {
         let map = table.cluster_map();
         let covered = map.shards().values().map(|record| {
             let slots = slots.within(&record.slots);
-            // Provisional groups have whole shards, unless those have just been merged.
-            let is_whole = slots.count() == record.slot_count() || !map.release().has(Feature::NodeGroups);
+            let is_whole = slots.count() == record.slot_count();
             CoveredShard { shard: record.id(), slots, is_whole }
         });
         Ok(covered.filter(|it| 0 < it.slots.count()).collect())

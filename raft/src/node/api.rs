@@ -166,7 +166,7 @@ pub enum InflightLimitKind {
     /// Not a count: a request across shards was not committed by its deadline.
     #[error("the transaction across shards took too long, or its shards were too busy")]
     Commits,
-    /// Not a count: a large write waited until its deadline for the leader's process to shrink. Since release 0.4.
+    /// Not a count: a large write waited until its deadline for the leader's process to shrink.
     #[error("the leader's process is too near its memory_limit for so large a write; send smaller ones, or raise it")]
     ProcessMemory,
 }
@@ -235,10 +235,9 @@ pub struct NodeReachability {
 pub struct RedisNode {
     pub node: NodeId,
     pub is_local: bool,
-    /// `host:port` of the node's plain Redis port, as it last reported. `None`: it never has, as before release 0.3.
+    /// `host:port` of the node's plain Redis port, as it last reported. `None`: it never has.
     pub address: Option<String>,
-    /// How far the node's Sentinel port is from that port, wrapping; 0 if it has none. `None`: it has not said, as
-    /// before release 0.6.
+    /// How far the node's Sentinel port is from that port, wrapping; 0 if it has none. `None`: it has not said.
     pub sentinel_offset: Option<u16>,
     /// Whether the node is connected and was heard lately; for the local node, whether it is not stopping.
     pub is_up: bool,

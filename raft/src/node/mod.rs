@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits::{RequestLimits, ScriptLimits};
-use steadfast_codec::types::{NodeId, ReleaseVersion};
+use steadfast_codec::types::NodeId;
 use steadfast_io::snapshot::SnapshotStore;
 use steadfast_io::transport::token::ClusterToken;
 use steadfast_sys::clock::Clock;
@@ -158,10 +158,6 @@ impl Default for NodeTuning {
             holds_upgrade: false,
         }
     }
-}
-
-pub fn build_release() -> ReleaseVersion {
-    ReleaseVersion::parse(BUILD_VERSION).expect("a version has numbers")
 }
 
 /// Whether an age is known and below `max`.

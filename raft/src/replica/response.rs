@@ -13,7 +13,7 @@ pub struct ShardResponse<T> {
     pub header: ResponseHeader,
     /// How fresh the answer is.
     pub guarantee: FreshnessGuarantee,
-    /// Where the time of a write went at its leader. Leaders before release 0.3 do not report these timings.
+    /// Where the time of a write went at its leader.
     pub stages: Option<WriteTimings>,
     /// What was asked for.
     pub body: T,

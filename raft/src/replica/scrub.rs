@@ -10,8 +10,8 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
 use steadfast_codec::types::{LogPosition, NodeId, ReplicaId};
-use steadfast_codec::{Feature, limits};
 use steadfast_io::snapshot::SnapshotError;
 use steadfast_io::transport::PeerTransport;
 use steadfast_io::transport::call::PeerCall;
@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::Shard;
 
 pub const STATE_HASH: PeerCall<LogPosition, Option<u128>> =
-    PeerCall::new(PeerRequestKind::StateHash).needs(Feature::StateComparison).request_version(1);
+    PeerCall::new(PeerRequestKind::StateHash).request_version(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long peers may take to reach an entry, and to begin to hash their states.

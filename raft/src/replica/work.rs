@@ -67,7 +67,7 @@ impl WorkBoard {
         }
     }
 
-    /// Returns what a peer has lately reported of its work on `shard`. Releases before 0.6 report nothing.
+    /// Returns what a peer has lately reported of its work on `shard`.
     pub fn of_peer(&self, node: NodeId, shard: ShardId) -> Option<WorkReport> {
         let peers = self.peers.lock();
         let work = peers.get(&node).filter(|it| it.received_at.elapsed() < limits::PEER_SILENCE_MAX)?;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use steadfast_codec::Feature;
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::reply::WriteResult;
@@ -22,7 +21,7 @@ use crate::replica::outcomes::WriteOutcome;
 type FinalOutcome = Option<WriteOutcome<ShardResponse<WriteResult>>>;
 
 pub const FINAL_OUTCOME: PeerCall<OutcomeQuery, FinalOutcome> =
-    PeerCall::new(PeerRequestKind::FinalOutcome).needs(Feature::FinalOutcomes).timeout(Duration::from_millis(250));
+    PeerCall::new(PeerRequestKind::FinalOutcome).timeout(Duration::from_millis(250));
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -34,9 +33,7 @@ impl RequestRouter {
 
     /// Returns `None` if no replica has told by the deadline.
     pub(super) async fn ask_all_replicas(&self, query: OutcomeQuery, deadline: Instant) -> FinalOutcome {
-        let record = self.ctx.with_cluster_map(|map| {
-            map.present_or_past_shard(query.shard).filter(|_| map.release().has(Feature::FinalOutcomes)).cloned()
-        })?;
+        let record = self.ctx.with_cluster_map(|map| map.present_or_past_shard(query.shard).cloned())?;
         while Instant::now() < deadline {
             let ask = async |node| {
                 if node == self.ctx.node_id() {

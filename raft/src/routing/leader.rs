@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, LogPosition, NodeId, ShardId};
-use steadfast_codec::{Feature, layout, limits};
+use steadfast_codec::{layout, limits};
 use steadfast_io::transport::frame::PeerRequestKind;
 use tokio::time::{Instant, timeout_at};
 
@@ -85,7 +85,7 @@ impl RequestRouter {
         if let Some(shard) = target.local_replica.as_ref().filter(|it| !it.is_blocked()) {
             return shard.leader_position();
         }
-        let group = target.group().filter(|_| target.table.cluster_map().release().has(Feature::TaggedWrites))?;
+        let group = target.group()?;
         let now = Instant::now();
         if let Some((position, asked_at)) = self.remote_leaders.0.lock().get_mut(&group) {
             if now < *asked_at + age_max {

@@ -8,10 +8,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{ReleaseVersion, ShardId, SlotMapEpoch};
-use steadfast_codec::{Feature, limits};
+use steadfast_codec::limits;
+use steadfast_codec::types::{ShardId, SlotMapEpoch};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::MetaCommand;
+use steadfast_state::machine::meta::ClusterMap;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
@@ -24,6 +25,7 @@ use self::resend::PendingWrites;
 use self::write::ShardAdminCommandRequest;
 use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use crate::node::context::NodeContext;
+use crate::node::elapsed_ms;
 use crate::node::leaders::LeaderBalancer;
 use crate::node::replicas::LocalReplicas;
 
@@ -121,22 +123,24 @@ impl RequestRouter {
         })
     }
 
-    /// Waits until all nodes run release 0.2 or later, and so understand Redis calls in the log.
-    pub async fn wait_for_redis_capable_release(&self, deadline: Instant) -> Result<(), RequestRefusal> {
-        let known = |release: ReleaseVersion| release.has(Feature::RedisCalls);
-        if self.ctx.with_cluster_map(|map| known(map.release())) {
+    /// Waits until this node has a cluster map that has recorded a supported release. The router does that for each
+    /// request, but whoever divides a request by the map must do it first.
+    pub async fn wait_for_supported_release(&self, deadline: Instant) -> Result<(), RequestError> {
+        if self.ctx.with_cluster_map(ClusterMap::has_supported_release) {
             return Ok(());
         }
-        let mut tables = self.ctx.watch_routing_table();
-        let reached = tables.wait_for(|table| known(table.cluster_map().release()));
+        let (mut tables, started) = (self.ctx.watch_routing_table(), Instant::now());
+        let reached = tables.wait_for(|table| table.cluster_map().has_supported_release());
         if timeout_at(deadline, reached).await.is_ok_and(|reached| reached.is_ok()) {
             return Ok(());
         }
-        Err(if self.ctx.routing_table().has_cluster_map() {
+        Err(RequestError::NotApplied(if self.ctx.release_conflict().is_some() {
             RequestRefusal::OldRelease
+        } else if self.ctx.routing_table().has_cluster_map() {
+            RequestRefusal::NoLeader { shard: ShardId::META, waited_ms: elapsed_ms(started) }
         } else {
             self.replicas.no_map_refusal()
-        })
+        }))
     }
 }
 

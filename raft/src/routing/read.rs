@@ -5,11 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Key, ShardId, SlotMapEpoch};
-use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, Feature, LIST32};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, LIST32};
 use steadfast_io::transport::offload::wait_for_second_poll;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::keyspace::lookups::HitCounts;
-use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
@@ -157,17 +156,13 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
         deadline: Instant,
     ) -> AttemptResult<Self::Response> {
         let wants_quorum = self.consistency == ReadConsistency::Linearizable;
-        let mut response = if wants_quorum && sender.is_some_and(|sender| shard.has_majority_with(sender)) {
+        if wants_quorum && sender.is_some_and(|sender| shard.has_majority_with(sender)) {
             // This only holds the read back while its connection has no room for responses.
             wait_for_second_poll().await;
-            shard.read_confirmed(&self.query, deadline).await.map_err(|it| router.map_read_error(shard, it))?
+            shard.read_confirmed(&self.query, deadline).await.map_err(|it| router.map_read_error(shard, it))
         } else {
-            self.serve(router, shard, deadline).await?
-        };
-        if !router.ctx.with_cluster_map(ClusterMap::release).has(Feature::KeyLookups) {
-            response.header.hits = HitCounts::default();
+            self.serve(router, shard, deadline).await
         }
-        Ok(response)
     }
 
     /// Only a leader has a lease, so a follower reads by a read index, and its response reports that guarantee.
@@ -267,6 +262,10 @@ impl ShardCodec for ClusterMapVersionRequest {
 impl ShardRequest for ClusterMapVersionRequest {
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(ShardId::META)
+    }
+
+    fn precedes_release(&self) -> bool {
+        true
     }
 
     fn is_safe_to_resend(&self) -> bool {

@@ -80,6 +80,11 @@ pub trait ShardRequest: ShardCodec + Send + Sync + Sized {
         false
     }
 
+    /// Whether the request is needed to give the cluster map a supported release, for which all others wait.
+    fn precedes_release(&self) -> bool {
+        false
+    }
+
     /// Whether the request is a read that takes this node's vote along to its leader.
     fn sends_vote(&self) -> bool {
         false

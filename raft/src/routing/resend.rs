@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, LogPosition, NodeId, ShardId};
-use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, Feature, layout, limits};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, layout, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::codec::AnyWriteResult;
 use steadfast_state::entry::reply::WriteResult;
@@ -117,11 +117,10 @@ impl Drop for PendingWrite<'_> {
 }
 
 impl Attempt<'_> {
-    /// Whether a write can get a tag by which to look up its outcome: all nodes must know tags, and this node must have
-    /// a replica or be allowed to forward.
+    /// Whether a write can get a tag by which to look up its outcome: this node must have a replica, or be allowed
+    /// to forward.
     pub(super) fn can_tag(&self) -> bool {
-        self.target.table.cluster_map().release().has(Feature::TaggedWrites)
-            && (self.target.local_replica.is_some() || self.forwarding == ForwardingMode::Proxy)
+        self.target.local_replica.is_some() || self.forwarding == ForwardingMode::Proxy
     }
 }
 

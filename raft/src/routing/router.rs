@@ -17,6 +17,8 @@
 //! A request for one key follows it when its shard is split or merged. Any other is refused as `Misplaced` if its shard
 //! has gone, and the service places it again.
 //!
+//! No request is sent before the cluster map has a supported release: an old replica might not understand it.
+//!
 //! A forwarded request is never forwarded again. One whose [`ForwardingMode`] forbids forwarding waits for a
 //! leader and is told where it is, or reads from a follower ([`crate::replica::read::read_index`]).
 
@@ -24,7 +26,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt as _;
-use steadfast_codec::Feature;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_io::transport::frame::{BODY_BYTES_MAX, PeerRequestKind};
 use steadfast_io::transport::link::PeerResponseError;
@@ -77,6 +78,14 @@ impl RequestRouter {
         loop {
             // Look the shard up for each attempt: a split or merge may have come between.
             let target = self.resolve_target(request.destination());
+            if !target.table.cluster_map().has_supported_release() && !request.precedes_release() {
+                // A client needs its time to try another node.
+                if self.replicas.get(ShardId::META).is_none() {
+                    return Err(RequestError::NotApplied(self.replicas.no_map_refusal()));
+                }
+                Box::pin(self.wait_for_supported_release(deadline)).await?;
+                continue;
+            }
             if target.table.has_resharded() && is_misplaced(request, &target.table) {
                 let shard = target.shard.unwrap_or(ShardId::META);
                 return Err(RequestError::NotApplied(RequestRefusal::Misplaced { shard }));
@@ -311,8 +320,7 @@ impl RequestRouter {
         };
 
         // A read takes this replica's vote along, which may spare the leader its quorum check.
-        let sends_vote = request.sends_vote() && target.table.cluster_map().release().has(Feature::VotesWithReads);
-        let sender_vote = target.local_replica.as_ref().filter(|_| sends_vote).and_then(Shard::stored_vote);
+        let sender_vote = target.local_replica.as_ref().filter(|_| request.sends_vote()).and_then(Shard::stored_vote);
         let mut body = forward::encode_request(request, RequestHeader { time_left, sender_vote });
 
         // The peer runs a request only when its last piece arrives, so a failure before that is safe to retry.

@@ -53,7 +53,7 @@ impl RequestRouter {
         })
     }
 
-    /// Reads sessions or locks linearizably, and logs nothing. All nodes must run release 0.4.
+    /// Reads sessions or locks linearizably, and logs nothing.
     pub async fn read_sessions<R: SessionReply>(
         &self,
         query: SessionQuery,

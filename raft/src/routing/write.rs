@@ -168,6 +168,10 @@ impl ShardRequest for ShardAdminCommandRequest {
         false
     }
 
+    fn precedes_release(&self) -> bool {
+        matches!(self.command, LogCommand::Meta(MetaCommand::Bootstrap(_) | MetaCommand::Release(_)))
+    }
+
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         match router.propose(shard, self.command.clone(), None, deadline).await?.reply.result {
             LogCommandResult::Owned { epoch } => Ok((epoch, false)),

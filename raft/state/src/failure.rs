@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
-use steadfast_codec::types::{KeyError, ReleaseVersion, Slot, ValueTooLong};
+use steadfast_codec::types::{KeyError, Slot, ValueTooLong};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 macro_rules! kinds {
@@ -216,13 +216,6 @@ impl Failure {
             FailureMessage::WithNeed(refusal) => refusal.message.push_str(more),
         }
         self
-    }
-
-    /// Returns the failure with a kind that nodes of this release can decode, and the same text.
-    pub(crate) fn for_release(self, release: ReleaseVersion) -> Self {
-        let renamed = [(FailureKind::ReplyTooLarge, FailureKind::Limit), (FailureKind::Raised, FailureKind::Custom)];
-        let earlier = renamed.into_iter().find(|(kind, _)| *kind == self.kind && release < ReleaseVersion::V0_4);
-        Self { kind: earlier.map_or(self.kind, |(_, kind)| kind), ..self }
     }
 
     /// Returns the `EXECABORT` error of the transaction that is undone because it exceeded a limit with this failure.

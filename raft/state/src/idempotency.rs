@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{LogTime, ReleaseVersion, Revision, Slot};
-use steadfast_codec::{CustomFieldCodec, Decode, DecodeError, Encode, Feature, limits};
+use steadfast_codec::{CustomFieldCodec, Decode, DecodeError, Encode, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::call::RedisReply;
@@ -21,6 +21,7 @@ use crate::entry::request::WriteRequest;
 use crate::entry::session::{ClaimId, ClaimStep, SessionCommand, SessionError, SessionOperation, SessionResult};
 use crate::failure::FailureKind;
 use crate::limit::NO_SCRIPT;
+use crate::rules::Rule;
 use crate::values::sequence::{ItemSequence, SequenceIter};
 
 const RECORD: u8 = 1;
@@ -46,7 +47,7 @@ impl IdempotencyTable {
         let mut parents: Vec<_> = parents.collect();
         // Otherwise each split and merge would make room for as many records again.
         let counted_bytes = match parents[..] {
-            _ if release < ReleaseVersion::V0_6 => 0,
+            _ if !Rule::InheritedRecordsAreCounted.holds_in(release) => 0,
             [split] => split.own_bytes(now) / 2,
             _ => u64::MAX,
         };
@@ -136,14 +137,15 @@ impl IdempotencyTable {
         };
         // A repeat may come through a node that has not heard yet that the upgrade has ended.
         let has_own_record =
-            command.release.is_some_and(|it| it.has(Feature::SharedLockIdempotencyKeys)) || live(id).is_some();
+            command.release.is_some_and(|it| Rule::LockRequestsHaveOwnRecords.holds_in(it)) || live(id).is_some();
         Some(if has_own_record { Idempotency { id, ..shared } } else { shared })
     }
 
     /// Stores the record of a commit across shards, whose request ran at `now`. That commit locks only its own slots,
     /// so its client may have used the idempotency key for another slot since.
     pub(crate) fn put_committed(&mut self, record: &IdempotencyRecord, now: LogTime, release: ReleaseVersion) {
-        if ReleaseVersion::V0_6 <= release && self.get(record.id).is_some_and(|other| now < other.deadline) {
+        if Rule::RivalRecordsAreKept.holds_in(release) && self.get(record.id).is_some_and(|other| now < other.deadline)
+        {
             self.join(record, release);
         } else {
             self.put(record);
@@ -158,7 +160,7 @@ impl IdempotencyTable {
         let (earlier, later) = if is_earlier { (record, &other) } else { (&other, record) };
         self.put(&IdempotencyRecord { slot: record.slot, ..later.clone() });
         let is_rival = earlier.sequence == later.sequence && earlier.fingerprint != later.fingerprint;
-        if is_rival && ReleaseVersion::V0_6 <= release {
+        if is_rival && Rule::RivalRecordsAreKept.holds_in(release) {
             self.put(&IdempotencyRecord { id: spare_id(earlier.id, earlier.fingerprint), ..earlier.clone() });
         }
     }
@@ -202,7 +204,7 @@ impl IdempotencyTable {
 
     /// Returns none of them to a release that knows no slots in records. It reads only a backup, and restores none.
     pub(crate) fn encoded_records_for(&self, reader: ReleaseVersion) -> SequenceIter<'_> {
-        if reader < ReleaseVersion::V0_5 { self.items.range(0..0) } else { self.encoded_records() }
+        if !Rule::SlottedIdempotencyRecords.holds_in(reader) { self.items.range(0..0) } else { self.encoded_records() }
     }
 
     pub(crate) fn load(&mut self, item: &[u8]) -> Result<(), DecodeError> {
@@ -247,10 +249,13 @@ impl IdempotencyRecord {
         (has_written || is_final(request, result)).then(|| {
             let deadline = LogTime(log_time.0.saturating_add(ttl.0));
             let is_slotted = request.modifiers().has_slotted_record
-                || request.as_session_command().is_some_and(|it| Some(ReleaseVersion::V0_5) <= it.release);
+                || request
+                    .as_session_command()
+                    .and_then(|it| it.release)
+                    .is_some_and(|it| Rule::SlottedIdempotencyRecords.holds_in(it));
             let slot = is_slotted.then(|| Slot::for_key_bytes(request.record_key()));
             let is_kept =
-                ReleaseVersion::V0_6 <= release || result.weighed_bytes(0) <= limits::IDEMPOTENCY_REPLY_BYTES_MAX;
+                Rule::WholeRecords.holds_in(release) || result.weighed_bytes(0) <= limits::IDEMPOTENCY_REPLY_BYTES_MAX;
             let result = if is_kept { encode_for_replay(result) } else { Bytes::new() };
             Self { id, deadline, sequence, fingerprint, revision, log_time, result, slot }
         })
@@ -296,7 +301,9 @@ fn is_final(request: &WriteRequest, result: &WriteResult) -> bool {
     use FailureKind::{Locked, OtherShards, OutOfMemory, ReplyTooLarge, Slow};
     match result {
         // The node sends these again, the first after it has borrowed quota.
-        WriteResult::Undone(why) if why.kind() == OutOfMemory => request.release() < Some(ReleaseVersion::V0_5),
+        WriteResult::Undone(why) if why.kind() == OutOfMemory => {
+            !request.release().is_some_and(|it| Rule::QuotaRefusalIsNotRecorded.holds_in(it))
+        }
         WriteResult::Undone(why) => !matches!(why.kind(), ReplyTooLarge | Slow | OtherShards | Locked),
         // A late repeat could find the lock in another state, and change it.
         WriteResult::Aborted {
@@ -309,7 +316,8 @@ fn is_final(request: &WriteRequest, result: &WriteResult) -> bool {
         WriteResult::Executed { .. } => {
             // A client then loads the script, and repeats the request.
             let lacks_script = result.call_replies().any(|reply| reply.failure() == Some(&NO_SCRIPT));
-            let is_untyped = request.batch_options().is_some_and(|batch| batch.release < ReleaseVersion::V0_4);
+            let is_untyped =
+                request.batch_options().is_some_and(|batch| !Rule::TypedUndoneResults.holds_in(batch.release));
             !(lacks_script || is_untyped && result.call_replies().next().is_some_and(untyped::is_left_unrecorded))
         }
     }

@@ -11,6 +11,7 @@
 //!   context      a command's budgets and random seed; `limit` has their errors
 //!   entry        log entries, requests, replies, and their bytes
 //!   failure      why a command failed
+//!   rules        what each release has changed, so that old entries keep their results
 //! ```
 //!
 //! The crate depends on no runtime, clock or Raft library, so nothing in it can differ between replicas.
@@ -25,6 +26,7 @@ pub mod limit;
 pub mod machine;
 pub mod permissions;
 pub mod relocation;
+pub mod rules;
 pub mod sessions;
 pub mod values;
 

@@ -559,7 +559,7 @@ settings! {
         meaning: "[longest](reference/limits.md#large-requests) string, collection item, stream entry or message; \
                   1MiB to 256MiB",
         check: |set, all| {
-            let min = RequestLimits::V0_2.value_bytes_max;
+            let min = RequestLimits::LOWEST.value_bytes_max;
             let usual = RequestLimits::DEFAULT.value_bytes_max;
             let value = set.or((all.unchecked_request_bytes()? / 2).clamp(min as u64, usual as u64));
             value.at_least(min as u64, "1MiB").at_most(limits::LARGE_VALUE_BYTES_MAX as u64, "256MiB").size()
@@ -588,7 +588,7 @@ settings! {
         check: |set, all| {
             // Short arguments take far more memory than their bytes, so their number shrinks with a small request too.
             let default = (all.request_bytes_max()? / 64).min(RequestLimits::DEFAULT.command_args_max);
-            set.or(default as u64).at_least(RequestLimits::V0_2.command_args_max as u64, "16384").size()
+            set.or(default as u64).at_least(RequestLimits::LOWEST.command_args_max as u64, "16384").size()
         },
     }
 
@@ -596,7 +596,7 @@ settings! {
     transaction_commands_max: IntegerSetting => usize {
         unit: "count", default: "100000", example: "2000",
         meaning: "most commands of a Redis transaction; at least 1024",
-        check: |set, _| set.or_default().at_least(RequestLimits::V0_2.transaction_commands_max as u64, "1024").size(),
+        check: |set, _| set.or_default().at_least(RequestLimits::LOWEST.transaction_commands_max as u64, "1024").size(),
     }
 
     #[arg(skip)]
@@ -613,7 +613,7 @@ settings! {
         unit: "bytes", default: "256MiB, at most an eighth of `memory_limit`, but at least 64MiB", example: "20MiB",
         meaning: "most memory of a script's values, and most bytes that it reads at once or writes; 8MiB to 512MiB",
         check: |set, all| {
-            let least = ScriptLimits::V0_3.bytes_max as u64;
+            let least = ScriptLimits::LOWEST.bytes_max as u64;
             let usual = ScriptLimits::DEFAULT.bytes_max as u64;
             let bytes = set.or(all.memory_limit()?.map_or(usual, |limit| (limit / 8).clamp(least, usual)));
             bytes.at_least(8 * MIB, "8MiB").at_most(limits::LARGE_REQUEST_BYTES_MAX as u64, "512MiB").size()

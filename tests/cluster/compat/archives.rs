@@ -3,7 +3,8 @@
 //! Nodes 1 and 2 replay the second round of writes from their logs, and node 3 has it in its snapshots. Their hashes
 //! must agree, so a change in how an old entry is applied fails here even where no client would see it yet.
 //!
-//! Since 0.3 the archive of the stopped nodes also has a backup of the same data.
+//! Since 0.3 the archive of the stopped nodes also has a backup of the same data. Since 0.2 a third archive has killed
+//! nodes whose logs hold [every kind of removal](super::removals).
 //!
 //! With `STEADFAST_TEST_WRITE=1`, a release that has no archives yet gets them from its program.
 
@@ -16,7 +17,8 @@ use rustix::process::Signal;
 
 use super::contents::{self, ClusterContents};
 use super::coordination::assert_sessions_go_on;
-use super::releases::{PastRelease, V0_1, V0_2, V0_3, V0_4, V0_5, run_checked};
+use super::releases::{PastRelease, V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, run_checked};
+use super::removals::check_all_removals;
 use super::session::{CompatClient, enable_features};
 use super::writes::{AuthHeadersByLogin, CompatDataWriter};
 use crate::eventually;
@@ -63,6 +65,13 @@ fn data_and_backup_of_release_0_5_open_unchanged() {
     check_backup_restores(V0_5);
 }
 
+#[test]
+#[ignore = "slow"]
+fn data_and_backup_of_release_0_6_open_unchanged() {
+    check_release_archives(V0_6);
+    check_backup_restores(V0_6);
+}
+
 fn archive_path(release: PastRelease, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/{}-{name}.tar.xz", release.version))
 }
@@ -76,8 +85,15 @@ fn check_release_archives(release: PastRelease) {
         if !archive.exists() && std::env::var_os("STEADFAST_TEST_WRITE").is_some() {
             record_archive(release, signal, &archive);
         }
-        println!("opening {}", archive.display());
-        check_archive_opens(release, &archive);
+        // Killed nodes open without their third, which then returns.
+        check_cluster_goes_on(release, &archive, if signal == Signal::KILL { 2 } else { 3 });
+    }
+    if release.has_redis() {
+        let archive = archive_path(release, "removals");
+        if !archive.exists() && std::env::var_os("STEADFAST_TEST_WRITE").is_some() {
+            record_removals(release, &archive);
+        }
+        open_archive(release, &archive, 3);
     }
 }
 
@@ -90,21 +106,39 @@ fn archived_node(release: PastRelease, root: &Path, index: u16, program: PathBuf
     node
 }
 
-fn check_archive_opens(release: PastRelease, archive: &Path) {
+/// Starts the first `count` nodes of an archive, and compares their contents with the recorded ones.
+fn open_archive(release: PastRelease, archive: &Path, count: u16) -> (ProcessCluster, CompatClient) {
+    println!("opening {}", archive.display());
     let cluster = ProcessCluster::start_with_nodes(|root| {
         run_checked(Command::new("tar").arg("-xJf").arg(archive).current_dir(root));
-        (0..3).map(|index| archived_node(release, root, index, PROGRAM.into())).collect()
+        (0..count).map(|index| archived_node(release, root, index, PROGRAM.into())).collect()
     });
     cluster.wait_ready();
     let (expected, logins) = read_expected(cluster.root.path());
     let mut session = CompatClient::open(&cluster.nodes[0]);
-    session.run_cli("cluster wait --for healthy --timeout 60s");
     contents::assert_same_contents(&expected, &contents::read_contents(&mut session, &logins));
     cluster.assert_replicas_equal();
+    (cluster, session)
+}
+
+/// Opens an archive with `count` of its nodes, and carries on as its clients would. A missing node then returns.
+fn check_cluster_goes_on(release: PastRelease, archive: &Path, count: u16) {
+    let (mut cluster, mut session) = open_archive(release, archive, count);
     if release.has_sessions() {
         assert_sessions_go_on(&mut session);
-        cluster.assert_replicas_equal();
+    } else {
+        // The release had no sessions, and its cluster has them now.
+        let id = session.http_request("POST", "/v1/sessions?ttl=1h", b"").json()["id"].clone();
+        session.http_request("POST", &format!("/v1/locks/new?session={id}"), b"");
     }
+    for index in count..3 {
+        let mut late = archived_node(release, cluster.root.path(), index, PROGRAM.into());
+        late.start();
+        cluster.nodes.push(late);
+    }
+    cluster.wait_ready();
+    session.run_cli("cluster wait --for healthy --timeout 60s");
+    cluster.assert_replicas_equal();
 }
 
 /// Restores into one node, with another number of shards.
@@ -133,16 +167,28 @@ fn read_expected(root: &Path) -> (ClusterContents, AuthHeadersByLogin) {
     (expected, serde_json::from_slice(&read(LOGINS)).expect("JSON"))
 }
 
-fn record_archive(release: PastRelease, signal: Signal, archive: &Path) {
-    let program = release.binary_path();
-    let nodes = |root: &Path| (0..3).map(|n| archived_node(release, root, n, program.clone())).collect();
-    let mut cluster = ProcessCluster::start_with_nodes(nodes).into_bootstrapped(SHARDS);
-    let (mut session, mut writer) = (CompatClient::open(&cluster.nodes[0]), CompatDataWriter::default());
+fn start_for_recording(release: PastRelease) -> (ProcessCluster, CompatClient) {
+    let nodes = |root: &Path| (0..3).map(|n| archived_node(release, root, n, release.binary_path())).collect();
+    let cluster = ProcessCluster::start_with_nodes(nodes).into_bootstrapped(SHARDS);
+    let session = CompatClient::open(&cluster.nodes[0]);
     session.run_cli("cluster wait --for healthy");
+    (cluster, session)
+}
+
+fn record_removals(release: PastRelease, archive: &Path) {
+    let (cluster, mut session) = start_for_recording(release);
+    check_all_removals(&cluster, &cluster.nodes[0]);
+    let logins = AuthHeadersByLogin::default();
+    let expected = contents::read_contents(&mut session, &logins);
+    stop_and_pack(cluster, Signal::KILL, (&expected, &logins), archive);
+}
+
+fn record_archive(release: PastRelease, signal: Signal, archive: &Path) {
+    let ((cluster, mut session), mut writer) = (start_for_recording(release), CompatDataWriter::default());
     writer.write_round(&mut session, "old");
 
     let redirect = tempfile::tempdir().expect("a temporary directory");
-    let mut fourth = archived_node(release, redirect.path(), 3, program);
+    let mut fourth = archived_node(release, redirect.path(), 3, release.binary_path());
     fourth.start();
     eventually("the node lives", || fourth.responds_ok("/livez").then_some(()));
     session.run_cli(&format!("node add {} --yes --wait", fourth.peer));
@@ -151,12 +197,19 @@ fn record_archive(release: PastRelease, signal: Signal, archive: &Path) {
 
     writer.write_round(&mut session, "new");
     let expected = contents::read_contents(&mut session, &writer.logins);
-    let mut files = vec!["data0", "data1", "data2", EXPECTED, LOGINS];
     if release.has_sessions() && signal == Signal::TERM {
         session.run_cli(&format!("backup -f {}", cluster.root.path().join(BACKUP).display()));
-        files.push(BACKUP);
     }
     drop(session);
+    stop_and_pack(cluster, signal, (&expected, &writer.logins), archive);
+}
+
+fn stop_and_pack(
+    mut cluster: ProcessCluster,
+    signal: Signal,
+    (expected, logins): (&ClusterContents, &AuthHeadersByLogin),
+    archive: &Path,
+) {
     cluster.assert_replicas_equal();
     snapshot_shards(&cluster.nodes[2], SHARDS);
     cluster.nodes.iter().for_each(|node| node.send_signal(signal));
@@ -165,8 +218,9 @@ fn record_archive(release: PastRelease, signal: Signal, archive: &Path) {
     }
 
     let root = cluster.root.path();
-    fs::write(root.join(EXPECTED), serde_json::to_vec(&expected).expect("JSON")).expect("room");
-    fs::write(root.join(LOGINS), serde_json::to_vec(&writer.logins).expect("JSON")).expect("room");
+    fs::write(root.join(EXPECTED), serde_json::to_vec(expected).expect("JSON")).expect("room");
+    fs::write(root.join(LOGINS), serde_json::to_vec(logins).expect("JSON")).expect("room");
+    let files = ["data0", "data1", "data2", EXPECTED, LOGINS, BACKUP].into_iter().filter(|it| root.join(it).exists());
     let mut tar = Command::new("tar");
     // A dictionary that reaches from one node's log to the next.
     tar.env("XZ_OPT", "--lzma2=preset=3,dict=128MiB").current_dir(root);

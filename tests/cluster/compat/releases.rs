@@ -5,6 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use steadfast_codec::types::ReleaseVersion;
+
 /// Names a folder with each release's program, as `COMMIT-anything`, or packed as `COMMIT-anything.xz`.
 const FOLDER_ENV: &str = "STEADFAST_TEST_RELEASED";
 
@@ -20,6 +22,15 @@ pub(super) const V0_2: PastRelease = PastRelease { version: "0.2.0", commit: "d2
 pub(super) const V0_3: PastRelease = PastRelease { version: "0.3.0", commit: "9d04e47" };
 pub(super) const V0_4: PastRelease = PastRelease { version: "0.4.0", commit: "c132a9d" };
 pub(super) const V0_5: PastRelease = PastRelease { version: "0.5.0", commit: "f72ae50" };
+pub(super) const V0_6: PastRelease = PastRelease { version: "0.6.0", commit: "f677632" };
+
+/// The only release that runs beside this build.
+pub(super) const PREVIOUS: PastRelease = V0_6;
+
+#[test]
+fn mixed_clusters_are_tested_with_the_previous_release() {
+    assert_eq!(ReleaseVersion::parse(PREVIOUS.version), Some(ReleaseVersion::PREVIOUS));
+}
 
 impl PastRelease {
     /// Returns whether it has more than strings over HTTP: the Redis port, users and namespaces.

@@ -46,7 +46,7 @@ pub const IMPORT_LINES: &str = "steadfast-import-lines";
 pub const PARTIAL: &str = "steadfast-partial";
 /// Marks a request as an [`ImportPart`](super::bulk::ImportPart). Releases before 0.6 ignore it.
 pub const IMPORT_PART: &str = "steadfast-import-part";
-/// Why an import has ignored its idempotency key: `bad-key` or `upgrade`.
+/// Why an import has ignored its idempotency key: `bad-key`.
 pub const IMPORT_UNRECORDED: &str = "steadfast-import-unrecorded";
 /// In the request of an import, `now` asks for the shards' revisions, which the response has under this name. With
 /// those as its value, the import replaces no key that has been written since. Releases before 0.6 ignore it.

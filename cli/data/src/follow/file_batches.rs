@@ -62,13 +62,8 @@ struct ReplacedShard {
 }
 
 impl<'a> FileBatches<'a> {
-    /// A standby without `has_patch_loads`, or that `is_empty`, has a shard's slots cleared at once.
-    pub(super) fn new(
-        mut file: File,
-        checked: &'a CheckedBackup,
-        has_patch_loads: bool,
-        is_empty: bool,
-    ) -> io::Result<Self> {
+    /// A standby that `is_empty` has a shard's slots cleared at once.
+    pub(super) fn new(mut file: File, checked: &'a CheckedBackup, is_empty: bool) -> io::Result<Self> {
         file.rewind()?;
         Ok(Self {
             file,
@@ -76,9 +71,9 @@ impl<'a> FileBatches<'a> {
             reader: BackupReader::new(true),
             shards_begun: 1,
             due: VecDeque::new(),
-            clears_ranges: has_patch_loads && !is_empty,
+            clears_ranges: !is_empty,
             replaced: None,
-            stager: Stager::new(has_patch_loads.then_some(MAIN_CHECKPOINT), false),
+            stager: Stager::new(Some(MAIN_CHECKPOINT), false),
             taken_calls: 0,
             calls_before_key: 0,
         })

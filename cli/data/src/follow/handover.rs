@@ -72,17 +72,11 @@ impl Handover {
     /// Returns for how long neither cluster has taken writes, unless an earlier command has begun that.
     async fn run(&self, quiet: bool) -> Result<Option<Duration>, CliError> {
         let ClusterPair { source_id, standby_id, .. } = &self.pair;
+        self.standby.check_release().await.map_err(|error| name_standby(&error))?;
         let of_standby = self.standby.checkpoint().await.map_err(|error| name_standby(&error))?;
         let unasked = |error| refusal(format!("a cluster cannot be asked: {error}"), "repeat the command");
+        self.source.check_release().await?;
         let (of_source, marker) = self.read_source().await.map_err(unasked)?;
-        if !self.source.has_handovers().await.map_err(unasked)?
-            || !self.standby.has_handovers().await.map_err(unasked)?
-        {
-            return Err(refusal(
-                "a cut-over takes release 0.6 on all nodes of both clusters".to_owned(),
-                "finish their upgrades; or stop the writers, and run `steadfast cluster promote` at the standby",
-            ));
-        }
         // Of two cut-overs to different standbys, one may have left the marker, and the other the checkpoint.
         let has_begun = successor_in(&marker)
             .is_some_and(|it| of_source.as_ref().map_or(it == standby_id, |held| held.is_standby_of(standby_id)));

@@ -25,6 +25,7 @@ const SILENT_SOURCE_MS: u64 = 60_000;
 pub(crate) async fn promote(globals: &GlobalCliOptions, is_forced: bool) -> Result<CliCommandResult, CliError> {
     let client = build_client(globals)?;
     let cluster = TargetCluster::new(client.clone());
+    cluster.check_release().await?;
     let warnings = client.warnings().await?;
     if warnings.iter().any(|it| it.code == "restore-unfinished") {
         let what = "the cluster follows nothing, but has a part of a backup, and waits for the rest".to_owned();

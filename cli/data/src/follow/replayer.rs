@@ -17,7 +17,7 @@ use steadfast_state::keyspace::checkpoints::{MAIN_CHECKPOINT, NOTE_CHECKPOINT, P
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::environment::{random_number, wall_ms};
-use crate::load::cluster::{BatchSender, HeldCheckpoint, LoadError, TargetCluster};
+use crate::load::cluster::{BatchSender, HeldCheckpoint, LoadError, TargetCluster, old_release_error};
 
 /// The longest that a replicator goes without writing a checkpoint.
 pub(super) const BEAT_INTERVAL: Duration = Duration::from_millis(250);
@@ -83,6 +83,7 @@ impl From<LoadError> for CliError {
             LoadError::Cluster(error) => {
                 ("fix the cause, then repeat the command, which goes on from there", error.exit())
             }
+            LoadError::OldRelease => return old_release_error(),
             LoadError::Refused(_) | LoadError::Unreadable(_) => {
                 ("use the cluster's own release of this command", Exit::Unexpected)
             }
@@ -245,11 +246,7 @@ impl Replayer {
     }
 
     pub(super) async fn replace_settings(&self, settings: ClusterSettings) -> Result<(), LoadError> {
-        let request = if self.cluster.has_patch_loads().await? {
-            FollowRequest::SettingsAt { checkpoint: self.held.stored.clone(), settings }
-        } else {
-            FollowRequest::Settings(settings)
-        };
+        let request = FollowRequest::SettingsAt { checkpoint: self.held.stored.clone(), settings };
         self.cluster.ask(&request).await.map(drop)
     }
 
@@ -262,9 +259,6 @@ impl Replayer {
     /// Opens the cluster to clients, unless another command has taken the checkpoint since.
     pub(super) async fn end(&self) -> Result<(), LoadError> {
         let revision = if let Position::Standby(it) = &self.checkpoint.position { it.revision } else { 0 };
-        if !self.cluster.has_handovers().await? {
-            return self.cluster.end(revision).await;
-        }
         let request = FollowRequest::EndAt { checkpoint: self.held.stored.clone(), revision: Revision(revision) };
         match self.cluster.ask(&request).await {
             // An earlier copy of the request may have opened it meanwhile.

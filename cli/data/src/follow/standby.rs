@@ -29,7 +29,7 @@ use super::replayer::Replayer;
 use crate::environment::{build_client, say, wall_ms};
 use crate::jobs::{JobReporter, REPORT_INTERVAL};
 use crate::load::BATCH_CALLS;
-use crate::load::cluster::{LoadError, TargetCluster};
+use crate::load::cluster::{LoadError, TargetCluster, old_release_error, settings_of};
 use crate::outage::{Outage, is_hopeless};
 use crate::stop::StopRequest;
 use crate::stream::{DownloadError, StreamFlags, download};
@@ -131,6 +131,7 @@ async fn attach_and_replay(
 ) -> Result<CliCommandResult, CliError> {
     let pair = ClusterPair::connect(flags, globals).await?;
     let standby = TargetCluster::new(pair.standby.clone());
+    standby.check_release().await.map_err(|error| name_standby(&error))?;
     let seen = standby.checkpoint().await.map_err(|error| name_standby(&error))?;
     let first = seen.clone().unwrap_or_else(|| Checkpoint::of_standby(&pair.source_id, None));
     if !first.is_standby_of(&pair.source_id) {
@@ -166,6 +167,9 @@ async fn check_direction(pair: &ClusterPair) -> Result<(), CliError> {
 
 /// The usual advice names the flags of the first cluster.
 pub(super) fn name_standby(error: &LoadError) -> CliError {
+    if let LoadError::OldRelease = error {
+        return old_release_error();
+    }
     let exit = error.exit();
     let (what, advice) = if exit == Exit::NotAuthorised {
         ("refuses the login", "give its cluster token with --standby-token-file")
@@ -298,12 +302,12 @@ async fn batches_of<'a>(
 ) -> Result<FileBatches<'a>, StandbyError> {
     let cluster = &replayer.cluster;
     let is_empty = !checked.summary.is_increment() && cluster.count_keys().await?.iter().all(|count| *count == 0);
-    Ok(FileBatches::new(file, checked, cluster.has_patch_loads().await?, is_empty)?)
+    Ok(FileBatches::new(file, checked, is_empty)?)
 }
 
 async fn replay_file(replayer: &mut Replayer, mut file: File, checked: &CheckedBackup) -> Result<(), StandbyError> {
     if checked.has_settings {
-        replayer.replace_settings(replayer.cluster.settings_from(checked).await?).await?;
+        replayer.replace_settings(settings_of(checked)?).await?;
     }
     let mut batches = batches_of(replayer, file.try_clone()?, checked).await?;
     let staged = position_of(&replayer.checkpoint).staged;

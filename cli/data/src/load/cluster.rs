@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_backup::reader::CheckedBackup;
+use steadfast_cli::command::CliError;
 use steadfast_cli::exit::Exit;
 use steadfast_client::api::problem::code;
 use steadfast_client::{Client, ClientError};
+use steadfast_codec::Decode;
 use steadfast_codec::limits::TIMEOUT_MAX;
 use steadfast_codec::types::ReleaseVersion;
-use steadfast_codec::{Decode, Feature};
 use steadfast_service::admin::follow::{FollowRequest, NodeMemoryParts};
 use steadfast_service::admin::restore::ClusterSettings;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
@@ -21,7 +22,6 @@ use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
 use super::{BATCH_BYTES, BATCH_CALLS};
-use crate::environment::say;
 use crate::outage::{Outage, is_hopeless};
 
 /// How long a request with ordinary changes may take before it is sent again, perhaps to another node.
@@ -72,6 +72,12 @@ pub(crate) enum LoadError {
     Ended,
     #[error("the cluster does not apply a change of {} MiB within {} s", .bytes >> 20, TIMEOUT_MAX.as_secs())]
     TooSlow { bytes: usize },
+    #[error(
+        "a command of release {} cannot work with a cluster that has not finished its upgrade to {}",
+        ReleaseVersion::LATEST,
+        ReleaseVersion::PREVIOUS
+    )]
+    OldRelease,
     #[error("the cluster's answer cannot be read: {0}")]
     Unreadable(String),
 }
@@ -81,7 +87,7 @@ impl LoadError {
         match self {
             Self::Cluster(error) if error.is_transient() => Exit::Unavailable,
             Self::Cluster(error) => error.exit(),
-            Self::Refused(_) | Self::Superseded | Self::Ended => Exit::Refused,
+            Self::Refused(_) | Self::Superseded | Self::Ended | Self::OldRelease => Exit::Refused,
             Self::TooSlow { .. } => Exit::Unavailable,
             Self::Unreadable(_) => Exit::Unexpected,
         }
@@ -138,62 +144,36 @@ impl TargetCluster {
         }
     }
 
-    /// Sends a request that older nodes do not know. `None`: the cluster has such nodes.
-    async fn ask_if_known(&self, request: &FollowRequest) -> Result<Option<RedisReply>, LoadError> {
-        match self.ask(request).await {
-            Err(LoadError::Cluster(error)) if is_of_older_node(&error) || error.has_code(code::BAD_PARAMETER) => {
-                Ok(None)
-            }
-            answered => answered.map(Some),
+    /// Returns the release that all nodes have. Call it first: it fails for a cluster with which this command cannot work.
+    pub(crate) async fn check_release(&self) -> Result<ReleaseVersion, LoadError> {
+        let is_unknown_request = |error: &ClientError| {
+            [code::OLD_RELEASE, code::NO_SUCH_ROUTE, code::BAD_PARAMETER].iter().any(|it| error.has_code(it))
+        };
+        match self.ask_for(&FollowRequest::Release).await {
+            Ok(release) if release < ReleaseVersion::PREVIOUS => Err(LoadError::OldRelease),
+            Err(LoadError::Cluster(error)) if is_unknown_request(&error) => Err(LoadError::OldRelease),
+            answer => answer,
         }
     }
 
-    /// Whether all nodes have [`Feature::PatchLoads`].
-    pub(crate) async fn has_patch_loads(&self) -> Result<bool, LoadError> {
-        Ok(self.ask_if_known(&BatchSender::Ordinary.request(Vec::new())).await?.is_some())
+    /// Does the same for a user who need not be an administrator. Returns whether it is one.
+    pub(crate) async fn check_release_if_administrator(&self) -> Result<bool, LoadError> {
+        match self.check_release().await {
+            Err(error) if error.exit() == Exit::NotAuthorised => Ok(false),
+            checked => checked.map(|_| true),
+        }
     }
 
-    /// Whether all nodes have [`Feature::Handovers`].
-    pub(crate) async fn has_handovers(&self) -> Result<bool, LoadError> {
-        self.has_feature(Feature::Handovers).await
-    }
-
-    /// Whether all nodes have a feature of release 0.6 or later.
-    pub(crate) async fn has_feature(&self, feature: Feature) -> Result<bool, LoadError> {
-        Ok(self.release().await?.is_some_and(|release| release.has(feature)))
-    }
-
-    /// Returns the release that all nodes have. Those before 0.6 do not tell.
-    pub(crate) async fn release(&self) -> Result<Option<ReleaseVersion>, LoadError> {
-        let Some(RedisReply::Bytes(release)) = self.ask_if_known(&FollowRequest::Release).await? else {
-            return Ok(None);
-        };
-        ReleaseVersion::from_bytes(release).map(Some).map_err(|error| LoadError::Unreadable(error.to_string()))
-    }
-
-    /// Returns the memory of each node that has a limit. A release that borrows none does not tell.
+    /// Returns the memory of each node that has a limit.
     pub(crate) async fn memory_parts(&self) -> Result<Vec<NodeMemoryParts>, LoadError> {
-        let Some(RedisReply::Bytes(nodes)) = self.ask_if_known(&FollowRequest::Memory).await? else {
-            return Ok(Vec::new());
-        };
-        Decode::from_bytes(nodes).map_err(|error| LoadError::Unreadable(error.to_string()))
+        self.ask_for(&FollowRequest::Memory).await
     }
 
-    /// Returns a backup's settings, as far as this cluster takes them.
-    pub(crate) async fn settings_from(&self, backup: &CheckedBackup) -> Result<ClusterSettings, LoadError> {
-        let mut settings = ClusterSettings::of(backup.meta.cluster_map());
-        match backup.annex.notify_letters.as_deref() {
-            Some(letters) if self.has_handovers().await? => {
-                let flags = NotifyFlags::parse(letters.as_bytes());
-                settings.notify_flags = Some(flags.map_err(|error| LoadError::Unreadable(error.to_string()))?);
-            }
-            Some("") | None => {}
-            Some(letters) => say(&format!(
-                "warning: the cluster's release is not given notify-keyspace-events, which was {}",
-                letters.escape_debug()
-            )),
-        }
-        Ok(settings)
+    async fn ask_for<T: Decode>(&self, request: &FollowRequest) -> Result<T, LoadError> {
+        let RedisReply::Bytes(encoded) = self.ask(request).await? else {
+            return Err(LoadError::Unreadable("it is no string".to_owned()));
+        };
+        T::from_bytes(encoded).map_err(|error| LoadError::Unreadable(error.to_string()))
     }
 
     pub(crate) async fn read(&self, calls: &[RedisCall]) -> Result<Vec<RedisReply>, LoadError> {
@@ -275,8 +255,20 @@ impl TargetCluster {
 }
 
 /// Whether a request has failed because some node's release lacks it.
-pub(crate) fn is_of_older_node(error: &ClientError) -> bool {
-    error.has_code(code::OLD_RELEASE) || error.has_code(code::NO_SUCH_ROUTE)
+/// Explains [`LoadError::OldRelease`].
+pub(crate) fn old_release_error() -> CliError {
+    let (previous, latest) = (ReleaseVersion::PREVIOUS, ReleaseVersion::LATEST);
+    CliError::Refused {
+        what: LoadError::OldRelease.to_string(),
+        advice: format!("first upgrade all its nodes to {previous}, or stop them all and start them with {latest}"),
+    }
+}
+
+/// Returns the settings that a backup holds.
+pub(crate) fn settings_of(backup: &CheckedBackup) -> Result<ClusterSettings, LoadError> {
+    let flags = backup.annex.notify_letters.as_deref().map(|letters| NotifyFlags::parse(letters.as_bytes()));
+    let notify_flags = flags.transpose().map_err(|error| LoadError::Unreadable(error.to_string()))?;
+    Ok(ClusterSettings { notify_flags, ..ClusterSettings::of(backup.meta.cluster_map()) })
 }
 
 fn numbers_of(replies: &[RedisReply]) -> Result<Vec<u64>, LoadError> {

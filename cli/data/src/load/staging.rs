@@ -8,7 +8,7 @@ use super::CallBatch;
 
 #[derive(Debug)]
 pub(crate) struct Stager {
-    /// The checkpoint under which the keys are loaded. `None`: the cluster's release stages no keys.
+    /// The checkpoint under which the keys are loaded. `None`, only for a planted bug: no key is staged.
     checkpoint: Option<u16>,
     /// Whether the keys that the cluster has stay as they are.
     if_absent: bool,

@@ -8,12 +8,11 @@ use std::path::PathBuf;
 use steadfast_backup::checkpoint::RestoreIntent;
 use steadfast_backup::format::BackupHeader;
 use steadfast_cli::command::CliError;
-use steadfast_cli::exit::Exit;
 use steadfast_state::keyspace::checkpoints::checkpoint_of_intent;
 
 use crate::archive::name::{format_instant, short_id};
 use crate::environment::{say, wall_ms};
-use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
+use crate::load::cluster::{BatchSender, LoadError, TargetCluster, old_release_error};
 
 /// After so long, the same words may as well be about another mistake.
 const REPEAT_MS_MAX: u64 = 3_600_000;
@@ -35,6 +34,9 @@ pub(super) fn unasked(error: LoadError) -> CliError {
     if let LoadError::Cluster(error) = error {
         return error.into();
     }
+    if let LoadError::OldRelease = error {
+        return old_release_error();
+    }
     CliError::Refused { what: error.to_string(), advice: "repeat the command".to_owned() }
 }
 
@@ -53,11 +55,7 @@ impl RequestedRestore {
         if self.ago_ms.is_none() {
             return Ok(None);
         }
-        let has_intents = match cluster.has_patch_loads().await {
-            Err(error) if error.exit() == Exit::NotAuthorised => false,
-            has_patch_loads => has_patch_loads.map_err(unasked)?,
-        };
-        let stored = if has_intents {
+        let stored = if cluster.check_release_if_administrator().await.map_err(unasked)? {
             cluster.read_checkpoint(self.checkpoint()).await.map_err(unasked)?.stored.to_vec()
         } else {
             fs::read(self.file()).unwrap_or_default()

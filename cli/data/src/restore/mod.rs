@@ -10,12 +10,11 @@ use steadfast_backup::format::BackupFileError;
 use steadfast_backup::reader::{BackupReader, CheckedBackup};
 use steadfast_cli::command::stderr::progress_bar;
 use steadfast_cli::command::{CliError, GlobalCliOptions};
-use steadfast_cli::exit::Exit;
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
+use steadfast_client::Client;
 use steadfast_client::api::backup::{CheckRestoreRequest, RestoreTarget};
 use steadfast_client::api::problem::code;
-use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::LogTime;
 use steadfast_service::admin::restore::ClusterSettings;
 
@@ -29,7 +28,7 @@ use super::description::describe;
 use super::namespaces::namespace_warnings;
 use crate::archive::is_in_s3;
 use crate::environment::{build_client, say, wall_ms};
-use crate::load::cluster::{TargetCluster, is_of_older_node};
+use crate::load::cluster::TargetCluster;
 
 mod archived;
 mod catalogue;
@@ -107,7 +106,7 @@ pub struct RestoreFlags {
     #[arg(long)]
     check: bool,
 
-    /// Go on although keys will be evicted: restored ones by a quota, or others by a restored part
+    /// Go on although a restored part will evict other keys
     #[arg(long)]
     allow_eviction: bool,
 
@@ -208,7 +207,7 @@ impl RestoreFlags {
         let (fits_cluster, nodes, notes) = match asked {
             Ok((true, target)) => (target.routing.cluster, Vec::new(), vec![shards::NOTE.to_owned()]),
             Ok((false, target)) => {
-                let mut notes = self.check_room(&build_client(globals)?, &analysed, &target).await?;
+                let mut notes = analysed.footprint.check_room(&analysed.checked, &target)?;
                 let nodes = analysed.footprint.shares(&target);
                 notes.extend(target.obstacle.map(|why| format!("a restore would be refused now, since {why}")));
                 (target.routing.cluster, nodes, notes)
@@ -231,13 +230,13 @@ impl RestoreFlags {
             self.open(file, requested.earlier.as_ref())?.make_repeatable().map_err(|it| unreadable(file, &it))?;
         let analysed = input.read_from_start().and_then(|mut bytes| analyse(&mut bytes, wall_time()));
         let mut analysed = analysed.map_err(|error| unreadable(file, &error))?;
-        let mut target = ask_target(&client, &mut analysed).await.map_err(not_started)?;
+        let mut target = ask_target(&client, &mut analysed).await?;
         let splits = shards::need_splits(&client, &analysed, &target).await?;
         if splits {
             say(&format!("{}; {}", shards::NOTE, shards::ADVICE));
             target = shards::split_and_spread(&client, &analysed, target).await?;
         }
-        let notes = self.check_room(&client, &analysed, &target).await?;
+        let notes = analysed.footprint.check_room(&analysed.checked, &target)?;
         let client = client.bypassing_balancers(&target.routing).await;
         let mut transfer = Transfer::start(&client, &analysed.checked).await?;
         transfer.record(&requested).await?;
@@ -255,28 +254,18 @@ impl RestoreFlags {
         let nodes = analysed.footprint.shares(&target);
         Ok(BackupOutput::Restored { left_out: backup.keys.saturating_sub(stored), stored, backup, nodes, notes })
     }
-
-    async fn check_room(
-        &self,
-        client: &Client,
-        analysed: &AnalysedBackup,
-        target: &RestoreTarget,
-    ) -> Result<Vec<String>, CliError> {
-        // Both came with the same release. If the cluster does not say, the stricter rule applies.
-        let shares_follow_use = TargetCluster::new(client.clone()).has_patch_loads().await.unwrap_or(false);
-        analysed.footprint.check_room(&analysed.checked, target, self.allow_eviction, !shares_follow_use)
-    }
 }
 
-/// Has the cluster check a backup, and notes how its nodes charge keys and what they may borrow. If they do not say, no
-/// loan counts.
-async fn ask_target(client: &Client, analysed: &mut AnalysedBackup) -> Result<RestoreTarget, ClientError> {
-    let target = client.check_restore(&analysed.request).await?;
-    if !target.memory_limits.is_empty() {
-        let (cluster, footprint) = (TargetCluster::new(client.clone()), &mut analysed.footprint);
-        footprint.nodes = cluster.memory_parts().await.unwrap_or_default();
-        footprint.release = cluster.release().await.ok().flatten().unwrap_or(footprint.release);
+/// Has the cluster check a backup, and notes how its nodes charge keys and what they may borrow.
+async fn ask_target(client: &Client, analysed: &mut AnalysedBackup) -> Result<RestoreTarget, CliError> {
+    let (cluster, footprint) = (TargetCluster::new(client.clone()), &mut analysed.footprint);
+    let target = client.check_restore(&analysed.request).await;
+    // An old cluster's own error would not say what to do.
+    if target.as_ref().err().is_none_or(|error| error.has_code(code::OLD_RELEASE) || !error.is_transient()) {
+        footprint.release = cluster.check_release().await.map_err(intent::unasked)?;
     }
+    let target = target?;
+    footprint.nodes = cluster.memory_parts().await.map_err(intent::unasked)?;
     Ok(target)
 }
 
@@ -294,7 +283,6 @@ pub(super) fn analyse(input: &mut impl Read, now: LogTime) -> io::Result<Analyse
         }
     }
     let checked = reader.finish()?;
-    footprint.release = checked.meta.cluster_map().release();
     if !ClusterSettings::of(checked.meta.cluster_map()).fits_into_entries() {
         return Err(io::Error::new(io::ErrorKind::Unsupported, "its users, functions or namespaces are too large"));
     }
@@ -324,22 +312,6 @@ fn unreadable(file: &Path, error: &io::Error) -> CliError {
     };
     let name = if file == Path::new("-") { "standard input".into() } else { file.to_string_lossy() };
     CliError::usage(format!("{name} cannot be restored: {error}"), advice)
-}
-
-fn not_started(error: ClientError) -> CliError {
-    if !is_of_older_node(&error) {
-        return error.into();
-    }
-    CliError::Failed {
-        what: "the cluster has not been upgraded to this release, so it cannot keep clients out of a restore"
-            .to_owned(),
-        state: "unchanged: nothing was applied".to_owned(),
-        advice:
-            "upgrade all nodes, and run `steadfast cluster finish-upgrade` if the upgrade is held; or restore with \
-                 the cluster's own release"
-                .to_owned(),
-        exit: Exit::Refused,
-    }
 }
 
 #[cfg(test)]

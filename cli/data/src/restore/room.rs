@@ -1,6 +1,4 @@
-//! Whether the keys of a backup fit into the nodes and namespaces of a cluster, by the shard that each would go to.
-
-use std::collections::BTreeMap;
+//! Whether the keys of a backup fit into the nodes of a cluster, by the shard that each would go to.
 
 use steadfast_backup::reader::CheckedBackup;
 use steadfast_cli::command::CliError;
@@ -16,17 +14,15 @@ use steadfast_state::keyspace::charge::Charge;
 use steadfast_state::machine::StoredKeyValue;
 use steadfast_state::machine::meta::ClusterMap;
 
-/// What a backup's keys count against `memory_max` and quotas.
+/// What a backup's keys count against `memory_max`.
 #[derive(Debug, Default)]
 pub(crate) struct Footprint {
     all: BytesBySlot,
     /// What the backup's policy may evict, and a node may therefore borrow.
     evictable: BytesBySlot,
-    /// The bytes of each namespace, by its index.
-    namespaces: BTreeMap<usize, BytesBySlot>,
     /// The memory of the nodes that are to hold the keys, as far as they have told.
     pub(super) nodes: Vec<NodeMemoryParts>,
-    /// The release by whose rules they charge the keys. If they do not tell, it is the backup's.
+    /// The release by whose rules they charge the keys.
     pub(super) release: ReleaseVersion,
 }
 
@@ -64,7 +60,6 @@ impl Footprint {
         self.all.add(stored);
         let mut scope = map.eviction_policy().scope();
         if let Ok(index) = map.namespaces().binary_search_by_key_prefix(stored.sort_key()) {
-            self.namespaces.entry(index).or_default().add(stored);
             scope = map.namespaces().list()[index].policy.map_or(scope, |own| own.scope().min(scope));
         }
         if scope == EvictableKeyClass::All || scope == EvictableKeyClass::Expiring && stored.deadline().is_some() {
@@ -106,18 +101,9 @@ impl Footprint {
     }
 
     /// Returns where the cluster will be full, and what it will evict.
-    pub(crate) fn check_room(
-        &self,
-        backup: &CheckedBackup,
-        target: &RestoreTarget,
-        allows_eviction: bool,
-        has_equal_shares: bool,
-    ) -> Result<Vec<String>, CliError> {
+    pub(crate) fn check_room(&self, backup: &CheckedBackup, target: &RestoreTarget) -> Result<Vec<String>, CliError> {
         let mut found = RoomFindings::default();
         self.check_nodes(backup, target, &mut found);
-        if has_equal_shares {
-            self.check_namespaces(backup, target, allows_eviction, &mut found);
-        }
         if found.refusals.is_empty() {
             return Ok(found.notes);
         }
@@ -146,47 +132,6 @@ impl Footprint {
         if !small.is_empty() {
             let (nodes, mib) = (small.join(", "), needed_bytes.div_ceil(1 << 20));
             found.advice.push(format!("restart {nodes} with `--memory-max {mib}MiB` or more, or add nodes"));
-        }
-    }
-
-    /// Checks the namespaces' quotas. Before 0.5, each shard has an equal share of a quota, so a cluster with
-    /// another number of shards may not hold what the backup's shards did.
-    fn check_namespaces(
-        &self,
-        backup: &CheckedBackup,
-        target: &RestoreTarget,
-        allows_eviction: bool,
-        found: &mut RoomFindings,
-    ) {
-        let shards = &target.routing.shards;
-        let shards_before = backup.summary.shards.len() - 1;
-        let shares = backup.meta.cluster_map().namespaces().with_fraction_of_quotas(1, shards.len().max(1) as u64);
-        let refusals_before = found.refusals.len();
-        for (index, used) in &self.namespaces {
-            let namespace = &shares.list()[*index];
-            let Some(share) = namespace.quota_bytes else { continue };
-            let over = shards
-                .iter()
-                .map(|shard| (shard.id, used.of_shard(shard, self.release)))
-                .filter(|(_, bytes)| share < *bytes);
-            let over = Vec::from_iter(over);
-            if over.is_empty() {
-                continue;
-            }
-            let (name, share_text) = (&namespace.name, format_size(share));
-            let load =
-                format!("the namespace {name} may hold {share_text} in a shard, and gets {}", list_shards(&over));
-            if namespace.policy.is_none_or(|policy| policy == EvictionPolicy::NoEviction) {
-                found.notes.push(format!("{load}: it will refuse more data there"));
-                continue;
-            }
-            let excess = format_size(over.iter().map(|(_, bytes)| bytes - share).sum());
-            let finding = format!("{load}: it will evict about {excess} after the restore");
-            let is_accepted = allows_eviction || shards.len() == shards_before;
-            if is_accepted { &mut found.notes } else { &mut found.refusals }.push(finding);
-        }
-        if refusals_before < found.refusals.len() {
-            found.advice.push(format!("bootstrap a cluster with `--shards {shards_before}`, or add --allow-eviction"));
         }
     }
 }

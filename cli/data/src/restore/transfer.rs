@@ -30,7 +30,7 @@ use super::lines::import_bodies;
 use super::loader::KeyLoader;
 use crate::environment::{random_number, wall_ms};
 use crate::load::BATCH_BYTES;
-use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
+use crate::load::cluster::{BatchSender, LoadError, TargetCluster, settings_of};
 
 const CONCURRENT_REQUESTS: usize = 4;
 /// How long a restore repeats a request after its first failure: longer than a failover.
@@ -76,7 +76,7 @@ impl Retries {
 impl<'a> Transfer<'a> {
     pub(super) async fn start(client: &'a Client, backup: &'a CheckedBackup) -> Result<Self, CliError> {
         let cluster = TargetCluster::new(client.clone()).with_patience(Some(RETRY_TIME / TRIES_MIN));
-        let has_patch_loads = cluster.has_patch_loads().await.map_err(|error| load_interrupted(&error))?;
+        let has_patch_loads = true;
         let sender =
             KeySender { client, cluster: has_patch_loads.then_some(cluster), large_key_turn: Mutex::default() }.into();
         let start = start_request(backup, NonZeroU64::MIN | random_number());
@@ -154,7 +154,7 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) async fn finish(self) -> Result<(), CliError> {
-        let settings = TargetCluster::new(self.client.clone()).settings_from(self.backup).await;
+        let settings = settings_of(self.backup);
         let finish = finish_request(self.backup, &settings.map_err(|error| load_interrupted(&error))?, self.attempt);
         repeat_through_failovers(|| self.client.finish_restore(&finish)).await.map_err(|error| interrupted(&error))
     }
@@ -220,7 +220,7 @@ fn may_succeed_in_new_attempt(error: &LoadError) -> bool {
             error.is_transient() || error.has_code(code::IMPORT_STOPPED) || error.has_code(code::RESTORE_SUPERSEDED)
         }
         LoadError::Ended | LoadError::Superseded | LoadError::TooSlow { .. } => true,
-        LoadError::Refused(_) | LoadError::Unreadable(_) => false,
+        LoadError::Refused(_) | LoadError::Unreadable(_) | LoadError::OldRelease => false,
     }
 }
 

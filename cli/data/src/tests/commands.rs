@@ -58,7 +58,6 @@ fn with_two_clusters(settings: NodeTuning, test: impl AsyncFnOnce([ServedCluster
                 let node = Node::start(NodeConfig { settings, ..machine.node_config() }, io).await.unwrap();
                 let request = BootstrapRequest { nodes: vec![peer_address(host)], shards: 1, replicas: 3 };
                 node.admin().init_cluster(request, deadline()).await.unwrap();
-                node.require(Feature::Handovers, deadline()).await.unwrap();
                 nodes.push(node);
             }
             let with_first = async |first: &HttpTestConnection| {

@@ -45,7 +45,6 @@ impl StreamReader {
 #[test]
 fn whatever_the_declared_commands_store_reaches_a_quick_and_a_slow_reader() {
     run_test_without_token(1, async |connection, node| {
-        node.require(Feature::Backups, deadline()).await.unwrap();
         let [mut quick, mut slow] = [(); 2].map(|()| StreamReader::default());
         slow.read_next(connection).await;
         let is_written = Cell::new(false);

@@ -14,13 +14,12 @@ use steadfast_client::Client;
 use steadfast_client::api::backup::{RestoreTarget, StartedRestore};
 use steadfast_client::api::routing::{Routing, Shard};
 use steadfast_client::transport::{Request, Response, Transport};
+use steadfast_codec::Encode;
 use steadfast_codec::types::{Database, LogTime, NodeId, Slot, ValueMetadata};
-use steadfast_codec::{Encode, Feature};
 use steadfast_raft::node::api::{BootstrapRequest, KeyContent};
 use steadfast_server::simulated::HttpTestConnection;
 use steadfast_service::Node;
 use steadfast_service::admin::follow::FollowRequest;
-use steadfast_service::admin::restore::ClusterSettings;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
 use steadfast_sim::disk::SimDisk;
 use steadfast_sim::machine::{SimMachine, peer_address};
@@ -101,7 +100,7 @@ fn target_cluster(node: &Node) -> TargetCluster {
 async fn restore(connection: &HttpTestConnection, node: Option<&Node>, file: &[u8]) {
     let analysed = analyse(&mut &file[..], LogTime(0)).unwrap();
     let target = serde_json::from_slice(&post(connection, "/v1/restore/check", analysed.request).await).unwrap();
-    assert_eq!(analysed.footprint.check_room(&analysed.checked, &target, false, true).unwrap(), [""; 0]);
+    assert_eq!(analysed.footprint.check_room(&analysed.checked, &target).unwrap(), [""; 0]);
     let started = post(connection, "/v1/restore/start", start_request(&analysed.checked, NonZeroU64::MIN)).await;
     let StartedRestore { attempt } = serde_json::from_slice(&started).unwrap();
     let (mut reader, mut input) = (BackupReader::new(true), file);
@@ -120,10 +119,7 @@ async fn restore(connection: &HttpTestConnection, node: Option<&Node>, file: &[u
             request(connection, &line, str::from_utf8(&body).unwrap()).await;
         }
     }
-    let settings = match node {
-        Some(node) => target_cluster(node).settings_from(&analysed.checked).await.unwrap(),
-        None => ClusterSettings::of(analysed.checked.meta.cluster_map()),
-    };
+    let settings = crate::load::cluster::settings_of(&analysed.checked).unwrap();
     post(connection, "/v1/restore/finish", finish_request(&analysed.checked, &settings, attempt)).await;
 }
 
@@ -174,7 +170,6 @@ fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_im
     println!("seed {seed}");
     let (mut backup, mut export, mut taken_at_ms) = Default::default();
     run_test_without_token(1, async |connection, node| {
-        node.require(Feature::Backups, deadline()).await.unwrap();
         Box::pin(workload::run(&node, seed)).await;
         sleep(Duration::from_secs(2)).await;
         (backup, export) =
@@ -202,7 +197,6 @@ fn whatever_the_declared_commands_store_is_equal_after_a_restore_and_after_an_im
 #[test]
 fn a_stream_that_reports_a_copy_is_as_far_behind_but_not_overdue() {
     run_test_without_token(1, async |connection, node| {
-        node.require(Feature::Jobs, deadline()).await.unwrap();
         let mark_ms = node.wall_ms() - 120_000;
         for (taken_at_ms, copying) in [(mark_ms, false), (0, true)] {
             let report = json!({ "kind": "stream", "place": "/a", "keep_ms": null, "taken_at_ms": taken_at_ms, "copying": copying });
@@ -232,7 +226,6 @@ fn a_backup_after_the_deletion_of_small_keys_is_less_than_half_as_large() {
 fn a_restore_brings_back_the_notification_setting() {
     let (mut backup, flags) = (Bytes::new(), NotifyFlags::parse(b"Ex").unwrap());
     run_test_without_token(1, async |connection, node| {
-        node.require(Feature::RecordedNotifyFlags, deadline()).await.unwrap();
         node.events().set_notify_flags(flags, deadline()).await.unwrap();
         backup = request(connection, "GET /v1/backup", "").await;
     });
@@ -311,23 +304,18 @@ fn what_does_not_fit_or_will_be_evicted_is_said_beforehand() {
         post(connection, "/v1/command", json!(["SETRANGE", "cart:1", 3 << 19, "x"])).await;
         let mut analysed = analyse(&mut &request(connection, "GET /v1/backup", "").await[..], LogTime(0)).unwrap();
         let refused = Err("n1, whose memory_max is 1.4MiB, gets 1.5MiB: 1.5MiB in s1");
-        for (limit_before, target, allows_eviction, expected) in [
-            (Some(vec![]), target(1, 2 << 20), false, Ok("")),
-            (Some(vec![]), target(1, 1_450 << 10), true, refused),
-            (Some(vec![(NodeId(1), 2 << 20)]), target(1, 1_450 << 10), false, refused),
-            (None, target(1, 1_450 << 10), false, Ok("may evict about 108KiB")),
-            (None, target(1, 1 << 20), false, Err("memory_max is 1.0MiB")),
-            (Some(vec![(NodeId(1), 1 << 20)]), target(1, 1 << 20), false, Ok("may evict about 528KiB")),
-            (
-                None,
-                target(2, 2 << 20),
-                false,
-                Err("the namespace cart may hold 1.0MiB in a shard, and gets 1.5MiB in s"),
-            ),
-            (None, target(2, 2 << 20), true, Ok("will evict about 512KiB")),
+        for (limit_before, target, expected) in [
+            (Some(vec![]), target(1, 2 << 20), Ok("")),
+            (Some(vec![]), target(1, 1_450 << 10), refused),
+            (Some(vec![(NodeId(1), 2 << 20)]), target(1, 1_450 << 10), refused),
+            (None, target(1, 1_450 << 10), Ok("may evict about 108KiB")),
+            (None, target(1, 1 << 20), Err("memory_max is 1.0MiB")),
+            (Some(vec![(NodeId(1), 1 << 20)]), target(1, 1 << 20), Ok("may evict about 528KiB")),
+            // A shard borrows what it lacks of a namespace's quota.
+            (None, target(2, 2 << 20), Ok("")),
         ] {
             analysed.checked.summary.memory_limits = limit_before;
-            let found = analysed.footprint.check_room(&analysed.checked, &target, allows_eviction, true);
+            let found = analysed.footprint.check_room(&analysed.checked, &target);
             let found = found.map(|notes| notes.concat()).map_err(|error| error.to_string());
             let is_right = match (&found, expected) {
                 (Ok(found), Ok(words)) | (Err(found), Err(words)) => {

@@ -24,9 +24,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::types::{ClusterId, LogTime, NodeId, ReleaseVersion, Revision, ShardId};
-use steadfast_codec::{ByteSink, Decode, Encode, Feature, layout, limits};
+use steadfast_codec::{ByteSink, Decode, Encode, layout, limits};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::rules::Rule;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::annex::BackupAnnex;
@@ -35,7 +36,7 @@ use crate::annex::BackupAnnex;
 mod tests;
 
 /// The last release that changed what a backup holds. Its commands, and all later ones, can read this build's backups.
-pub const FORMAT_RELEASE: ReleaseVersion = Feature::ChangeStreams.release();
+pub const FORMAT_RELEASE: ReleaseVersion = Rule::ReshardsAndDirectCommits.release();
 
 const MAGIC: [u8; 8] = *b"stdf-bak";
 const VERSION: u16 = 1;

@@ -107,7 +107,7 @@ pub fn check_import_line(text: &[u8], needs: &mut RestoreNeeds) -> Result<(), St
         ImportLine::Manifest(_) | ImportLine::Cursor | ImportLine::End(_) | ImportLine::Blank => return Ok(()),
     };
     needs.key_bytes_max = needs.key_bytes_max.max(key.as_bytes().len());
-    let limits = RequestLimits { value_bytes_max: limits::LARGE_VALUE_BYTES_MAX, ..RequestLimits::V0_2 };
+    let limits = RequestLimits { value_bytes_max: limits::LARGE_VALUE_BYTES_MAX, ..RequestLimits::LOWEST };
     for items in &items {
         needs.value_bytes_max = needs.value_bytes_max.max(items.longest_word_bytes());
         needs.request_bytes_max = needs.request_bytes_max.max(items.request_bytes(&key));

@@ -95,6 +95,8 @@ impl ClusterBootstrapper {
             self.wait_until_all_shards_created(deadline)
                 .await
                 .map_err(|why| incomplete_bootstrap_error(&claim, &why))?;
+            // The leader of shard 0 may have begun with the previous release, if it had not met all founders yet.
+            self.membership.raise_release_if_due(deadline).await;
             Ok(BootstrappedCluster { cluster: claim.cluster, created })
         })
     }

@@ -14,24 +14,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
-use steadfast_codec::{Feature, limits};
+use steadfast_codec::limits;
+use steadfast_codec::types::{MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
 use steadfast_io::transport::bootstrap::{CACHE_MEMORY_LIMIT, FREE_DISK_SPACE, MEMORY_LIMIT};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::hello::HandshakeInfo;
 use steadfast_io::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::node::context::RoutingTable;
-use steadfast_raft::node::{build_release, format_node_ids};
+use steadfast_raft::node::format_node_ids;
 use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
-use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 use steadfast_sys::net::PeerAddress;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::LocalMembershipReconciler;
 use super::progress::MembershipOperationProgress;
-use super::reshards::requests::{check_can_reshard, check_shard_exists, describe_earlier_reshard};
+use super::reshards::requests::{check_shard_exists, describe_earlier_reshard};
 use super::upgrade::check_release;
 use crate::placement::facts::PlacementFacts;
 use crate::placement::plan::{self, PlacementPlan};
@@ -104,10 +103,6 @@ pub enum MembershipChangeError {
     NoShard(String),
     #[error("{0}")]
     Conflict(String),
-    #[error(
-        "several nodes can be removed at once only when all run release 0.5; finish the upgrade, or remove one at a time"
-    )]
-    OldRelease,
     /// A duplicate request: there is nothing to start.
     #[error("{}", .0.why)]
     AlreadyDone(Box<RedundantMembershipChange>),
@@ -170,15 +165,6 @@ impl LocalMembershipReconciler {
         Box::pin(async move {
             if self.ctx.directory.member().is_none() {
                 return Err(MembershipChangeError::NoCluster);
-            }
-            if matches!(
-                asked,
-                MembershipChangeRequest::SetAutoShards { .. }
-                    | MembershipChangeRequest::Split { .. }
-                    | MembershipChangeRequest::Merge { .. }
-                    | MembershipChangeRequest::Shrink { .. }
-            ) {
-                self.wait_for_due_release(deadline).await;
             }
             self.router
                 .wait_for_newest_map(deadline)
@@ -255,7 +241,7 @@ impl LocalMembershipReconciler {
         Ok(terms.ceiling_bytes(own_bytes, all_bytes.unwrap_or(0).saturating_sub(own_bytes.unwrap_or(0))))
     }
 
-    /// Returns the answer of the node that a request adds, if it has one and its release knows the question.
+    /// Returns the answer of the node that a request adds, if it has one.
     async fn ask_joining_node(
         &self,
         asked: &MembershipChangeRequest,
@@ -269,31 +255,9 @@ impl LocalMembershipReconciler {
         let asking = self.ctx.transport().request_non_member(peer, call.kind, call.encode_request(&()));
         match timeout_at(deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT), asking).await {
             Ok(Ok(response)) => call.decode_response(response).map_err(|error| unavailable(error.to_string())),
-            Ok(Err(RequestToNonMemberError::Refused { .. })) => Ok(None),
             Ok(Err(error)) => Err(unavailable(error.to_string())),
             Err(_elapsed) => Err(unavailable(format!("{peer} does not respond"))),
         }
-    }
-
-    /// Has the cluster use this build's release, even if nodes are set to keep a downgrade possible. Idempotent.
-    pub fn finish_upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<ReleaseVersion, MembershipChangeError>> {
-        Box::pin(async move {
-            self.router.wait_for_newest_map(deadline).await.map_err(MembershipChangeError::Unavailable)?;
-            let (table, release) = (self.ctx.routing_table(), build_release());
-            let map = table.cluster_map();
-            if map.release() < release {
-                if self.lowest_running_release(map) < Some(release) {
-                    let why =
-                        format!("not every node is reachable and runs release {release}; see `steadfast node list`");
-                    return Err(MembershipChangeError::Conflict(why));
-                }
-                let unfinished = || MembershipChangeError::Unknown("a node did not confirm the upgrade".to_owned());
-                self.pin_next_release_on_all_nodes(map).await.ok_or_else(unfinished)?;
-                let raised = self.router.change_map(MetaCommand::Release(release), deadline).await;
-                raised.map_err(|error| MembershipChangeError::Unknown(error.to_string()))?;
-            }
-            Ok(release)
-        })
     }
 
     /// Validates an operator's request, and translates it into the requests that the cluster map records. Also returns
@@ -322,9 +286,6 @@ impl LocalMembershipReconciler {
                 MembershipRequest::Replace { node, addresses, zone }
             }
             MembershipChangeRequest::Remove { node } => MembershipRequest::Remove { node: known(node)? },
-            MembershipChangeRequest::Shrink { .. } if !table.cluster_map().release().has(Feature::JointRemovals) => {
-                return Err(MembershipChangeError::OldRelease);
-            }
             MembershipChangeRequest::Shrink { nodes } => {
                 let members = nodes.iter().filter(|it| find_removal(table.cluster_map(), **it).is_none());
                 let removals = members.map(|node| Ok(MembershipRequest::Remove { node: known(node)? }));
@@ -334,12 +295,6 @@ impl LocalMembershipReconciler {
             MembershipChangeRequest::Undrain { node } => MembershipRequest::Undrain { node: known(node)? },
             MembershipChangeRequest::Pause => MembershipRequest::Pause,
             MembershipChangeRequest::Resume => MembershipRequest::Resume,
-            MembershipChangeRequest::SetReplicas { .. }
-                if !table.cluster_map().release().has(Feature::ReplicaCountChanges) =>
-            {
-                let why = "the replica count can change only once all nodes run release 0.3; finish the upgrade";
-                return Err(MembershipChangeError::Conflict(why.to_owned()));
-            }
             MembershipChangeRequest::SetReplicas { count } => MembershipRequest::SetReplicas { count: *count },
             MembershipChangeRequest::Split { shard } => {
                 exists(shard)?;
@@ -352,10 +307,7 @@ impl LocalMembershipReconciler {
                 shards.iter().try_for_each(exists)?;
                 self.resolve_merge(table.cluster_map(), *shards).map_err(MembershipChangeError::Conflict)?
             }
-            MembershipChangeRequest::SetAutoShards { is_on } => {
-                check_can_reshard(table.cluster_map()).map_err(MembershipChangeError::Conflict)?;
-                MembershipRequest::SetAutoShards { is_on: *is_on }
-            }
+            MembershipChangeRequest::SetAutoShards { is_on } => MembershipRequest::SetAutoShards { is_on: *is_on },
         };
         Ok((vec![request], None))
     }

@@ -54,7 +54,7 @@ pub(super) async fn run_membership_controller(membership: Arc<LocalMembershipRec
                 biased;
                 () = leader.admit_joining_nodes() => {}
                 () = leader.run_decision_loop() => {}
-                () = leader.run_cluster_version_bump_loop() => {}
+                () = leader.raise_releases() => {}
                 () = ReshardDriver::new(&membership).run() => {}
                 () = auto.run() => {}
             }
@@ -84,8 +84,9 @@ impl MetaLeaderMembershipDriver<'_> {
     async fn wait_for_map_change_or_tick(&self, map: &ClusterMap) {
         let mut tables = self.membership.ctx.watch_routing_table();
         let changed = tables.wait_for(|table| table.version() != map.version());
-        let is_busy =
-            !map.pending_changes().is_empty() || map.operations().values().any(|operation| operation.ended.is_none());
+        let is_busy = !map.has_supported_release()
+            || !map.pending_changes().is_empty()
+            || map.operations().values().any(|operation| operation.ended.is_none());
         // Reachability changes without the map, so wake up either way.
         let pause = if is_busy { POLL_INTERVAL } else { limits::LEADER_BALANCE_INTERVAL };
         drop(timeout(pause, changed).await);
@@ -164,21 +165,11 @@ impl MetaLeaderMembershipDriver<'_> {
         }
     }
 
-    /// Raises the cluster map's release once every node runs the new release and has recorded that.
-    async fn run_cluster_version_bump_loop(&self) {
+    async fn raise_releases(&self) {
         while self.is_still_leader() {
             let table = self.membership.ctx.routing_table();
-            let map = table.cluster_map();
-            if self.membership.nodes_holding_upgrade(map).is_empty()
-                && let Some(release) = self.membership.pin_next_release_on_all_nodes(map).await
-            {
-                tracing::info!(
-                    %release,
-                    "every node runs this release: its features are now enabled"
-                );
-                self.propose_and_wait(MetaCommand::Release(release)).await;
-            }
-            self.wait_for_map_change_or_tick(map).await;
+            self.membership.raise_release_if_due(Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await;
+            self.wait_for_map_change_or_tick(table.cluster_map()).await;
         }
     }
 

@@ -12,7 +12,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_codec::Feature;
 use steadfast_codec::types::{GroupId, NodeId};
 use steadfast_io::transport::call::{PeerCall, RawBody};
 use steadfast_io::transport::frame::PeerRequestKind;
@@ -24,7 +23,7 @@ use tokio::time::Instant;
 
 use super::LocalMembershipReconciler;
 
-pub const FETCH_MAP: PeerCall<(), RawBody> = PeerCall::new(PeerRequestKind::FetchMap).needs(Feature::MapFetches);
+pub const FETCH_MAP: PeerCall<(), RawBody> = PeerCall::new(PeerRequestKind::FetchMap);
 
 /// How long the local replica may take to apply a change that a peer has. A healthy one needs far less.
 const REPLICA_DELAY_MAX: Duration = Duration::from_millis(200);

@@ -18,9 +18,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use steadfast_codec::types::{ClusterId, GroupId, ShardId};
 use steadfast_codec::{CollectMap, limits};
 use steadfast_raft::node::context::{NodeContext, RoutingTable};
@@ -219,6 +219,7 @@ async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Sh
     let mut running: FuturesUnordered<BoxFuture<'static, GroupId>> = FuturesUnordered::new();
     let mut announcing = std::pin::pin!(peers::announce_own_addresses(&membership));
     let mut erasing = std::pin::pin!(erase_former_replicas(&membership));
+    let mut leaving_old_release = std::pin::pin!(membership.leave_old_release().fuse());
     loop {
         drop(progress.borrow_and_update());
         let map = Arc::clone(meta.read_applied_state().state.cluster_map());
@@ -230,7 +231,7 @@ async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Sh
             membership.close_unlisted_replicas().await;
         }
         for assignment in membership.assigned_replicas() {
-            if is_map_applied() && groups.insert(assignment.group) {
+            if is_map_applied() && membership.has_left_old_release() && groups.insert(assignment.group) {
                 running.push(Box::pin(run_replica(Arc::clone(&membership), assignment)));
             }
         }
@@ -242,6 +243,7 @@ async fn follow_cluster_map(membership: Arc<LocalMembershipReconciler>, meta: Sh
             }
             () = &mut announcing => {}
             () = &mut erasing => {}
+            () = &mut leaving_old_release => {}
         }
     }
 }

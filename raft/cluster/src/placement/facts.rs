@@ -31,7 +31,7 @@ pub struct PlacementFacts {
     pub(crate) is_borrowing: bool,
     /// The nodes that can be reached, but have not told their memory yet.
     pub(crate) unreported: BTreeSet<NodeId>,
-    /// The load of each node that can be reached, and runs release 0.4.
+    /// The load of each node that can be reached.
     pub(crate) loads: BTreeMap<NodeId, NodeLoad>,
     /// Slots at even steps through a shard's bytes, ascending. They are fetched only for a split. Without them, all slots
     /// count as equal.

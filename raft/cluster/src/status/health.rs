@@ -39,7 +39,7 @@ pub struct FollowingLag {
 /// What one node knows of the cluster's health, for the health rules to judge.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterConditions {
-    /// The nodes that are not ready, and why. Nodes before release 0.3 do not tell their peers.
+    /// The nodes that are not ready, and why.
     pub unready: BTreeMap<NodeId, String>,
     /// The nodes that are unfit or have a stalled disk, of this one and those that share shards with it.
     pub impaired: BTreeMap<NodeId, Impairment>,

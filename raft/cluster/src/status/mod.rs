@@ -97,8 +97,14 @@ impl StatusMonitor {
         if self.replicas.get(ShardId::META).is_none() {
             return Some(self.why_outside_cluster().unwrap_or_else(|| self.replicas.no_map_refusal().to_string()));
         }
+        if let Some(why) = self.ctx.release_conflict() {
+            return Some(why);
+        }
         if !table.has_cluster_map() {
             return Some("it has not received the cluster map yet".into());
+        }
+        if !table.cluster_map().has_supported_release() {
+            return Some("it waits for a majority of shard 0 to record the cluster's release".into());
         }
         if let Some(why) = self.why_unfit() {
             return Some(why);

@@ -6,7 +6,7 @@ use std::fmt;
 
 use parking_lot::Mutex;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId, ReplicaId, ReplicaRole, ShardId, SlotMapEpoch};
-use steadfast_codec::{CollectMap, Feature, layout, limits};
+use steadfast_codec::{CollectMap, layout, limits};
 use steadfast_io::transport::exchange::{
     ClientPorts, NodeHazards, NodeHealthReport, NodeLoad, NodeWork, PeerStatusMessage, ReplicaReport,
 };
@@ -42,22 +42,20 @@ struct ReceivedPeerReport {
     disk_free_bytes: u64,
     disk_total_bytes: u64,
     replicas: Vec<ReplicaReport>,
-    health: Option<NodeHealthReport>,
-    hazards: Option<NodeHazards>,
-    load: Option<NodeLoad>,
+    health: NodeHealthReport,
+    hazards: NodeHazards,
+    load: NodeLoad,
     /// The peer's Redis address, from its last report that had one.
     redis_address: Option<String>,
     /// The offset of the peer's Sentinel port, from its last report that had one.
     sentinel_offset: Option<u16>,
     /// The peer's ports, from its last report that had them.
     ports: Option<ClientPorts>,
-    /// The peer's `memory_max`, from its last report that had its health.
-    memory_bytes_max: Option<u64>,
-    /// What a cache on the peer may borrow beyond that.
+    /// What a cache on the peer may borrow beyond its `memory_max`.
     lendable_bytes: u64,
     /// The peer's data that the eviction policy must keep.
     unevictable_bytes: u64,
-    map_version: Option<SlotMapEpoch>,
+    map_version: SlotMapEpoch,
 }
 
 /// The parts of which a node's limit on data is made under any eviction policy.
@@ -74,7 +72,7 @@ pub struct NodeMemoryParts {
 
 layout!(struct NodeMemoryParts { node, own_bytes, lendable_bytes, unevictable_bytes });
 
-/// What decides how much the nodes may borrow. They learn of a new policy or release at different moments, so their limits
+/// What decides how much the nodes may borrow. They learn of a new policy at different moments, so their limits
 /// can be compared only if the same terms hold for all.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoanTerms {
@@ -100,24 +98,20 @@ impl LoanTerms {
 
 impl ReceivedPeerReport {
     fn ceiling_bytes(&self, terms: LoanTerms) -> Option<u64> {
-        terms.ceiling_bytes(self.memory_bytes_max, self.lendable_bytes)
+        terms.ceiling_bytes(self.health.memory_bytes_max, self.lendable_bytes)
     }
 }
 
 impl PeerReports {
     pub fn record_report(&self, node: NodeId, exchange: &PeerStatusMessage) {
-        let PeerStatusMessage { disk_free_bytes, disk_total_bytes, .. } = *exchange;
+        let PeerStatusMessage { disk_free_bytes, disk_total_bytes, lendable_bytes, unevictable_bytes, .. } = *exchange;
         let received_at = Instant::now();
         let replicas = exchange.replicas.clone();
         let health = exchange.health.clone();
         let mut latest = self.latest.lock();
-        let known_bytes_max = latest.get(&node).and_then(|it| it.memory_bytes_max);
-        let memory_bytes_max = health.as_ref().map_or(known_bytes_max, |it| it.memory_bytes_max);
-        let lendable_bytes = exchange.lendable_bytes.or_else(|| Some(latest.get(&node)?.lendable_bytes)).unwrap_or(0);
-        let ports = health.as_ref().and_then(|it| it.ports).or_else(|| latest.get(&node)?.ports);
+        let ports = health.ports.or_else(|| latest.get(&node)?.ports);
         let sentinel_offset = exchange.sentinel_offset.or_else(|| latest.get(&node)?.sentinel_offset);
-        let redis_address = health.as_ref().and_then(|it| it.redis_address.clone());
-        let redis_address = redis_address.or_else(|| latest.remove(&node)?.redis_address);
+        let redis_address = health.redis_address.clone().or_else(|| latest.remove(&node)?.redis_address);
         let report = ReceivedPeerReport {
             received_at,
             disk_free_bytes,
@@ -129,9 +123,8 @@ impl PeerReports {
             redis_address,
             sentinel_offset,
             ports,
-            memory_bytes_max,
             lendable_bytes,
-            unevictable_bytes: exchange.unevictable_bytes.unwrap_or(0),
+            unevictable_bytes,
             map_version: exchange.map_version,
         };
         latest.insert(node, report);
@@ -146,21 +139,21 @@ impl PeerReports {
     pub(super) fn recent_health(&self, terms: LoanTerms) -> BTreeMap<NodeId, NodeHealthReport> {
         let latest = self.latest.lock();
         let fresh = latest.iter().filter(|(_, it)| it.received_at.elapsed() < limits::PEER_SILENCE_MAX);
-        let health = |report: &ReceivedPeerReport| {
-            Some(NodeHealthReport { memory_bytes_max: report.ceiling_bytes(terms), ..report.health.clone()? })
+        let health = |report: &ReceivedPeerReport| NodeHealthReport {
+            memory_bytes_max: report.ceiling_bytes(terms),
+            ..report.health.clone()
         };
-        fresh.filter_map(|(node, report)| Some((*node, health(report)?))).collect_map()
+        fresh.map(|(node, report)| (*node, health(report))).collect_map()
     }
 
-    /// Returns the hazards, such as no disk space for snapshots, that a peer last reported: none, if its release is
-    /// before 0.4.
+    /// Returns the hazards, such as no disk space for snapshots, that a peer last reported.
     pub(super) fn hazards_of(&self, node: NodeId) -> NodeHazards {
-        self.latest.lock().get(&node).and_then(|report| report.hazards.clone()).unwrap_or_default()
+        self.latest.lock().get(&node).map(|report| report.hazards.clone()).unwrap_or_default()
     }
 
-    /// Returns the version of the cluster map that a peer last reported. `None`: its release is before 0.6.
+    /// Returns the version of the cluster map that a peer last reported.
     pub fn map_version_of(&self, node: NodeId) -> Option<SlotMapEpoch> {
-        self.latest.lock().get(&node)?.map_version
+        self.latest.lock().get(&node).map(|report| report.map_version)
     }
 
     pub(crate) fn watch_newer_map(&self) -> watch::LatestValueReceiver<(NodeId, SlotMapEpoch)> {
@@ -197,14 +190,14 @@ impl StatusMonitor {
             replicas: self.replica_reports(),
             eligibility: self.leaders.own_eligibility(),
             transfers: self.leaders.transfers_to_report(),
-            health: Some(self.own_health()),
-            hazards: Some(self.own_hazards()),
-            load: Some(self.replicas.threads.report()),
-            arrivals: Some(self.leaders.own_arrivals()),
-            work: Some(NodeWork { reports: self.ctx.work.own_reports() }),
-            lendable_bytes: Some(self.ctx.config.settings.lendable_bytes),
-            unevictable_bytes: Some(self.replicas.unevictable_bytes()),
-            map_version: Some(self.ctx.routing_table().version()),
+            health: self.own_health(),
+            hazards: self.own_hazards(),
+            load: self.replicas.threads.report(),
+            arrivals: self.leaders.own_arrivals(),
+            work: NodeWork { reports: self.ctx.work.own_reports() },
+            lendable_bytes: self.ctx.config.settings.lendable_bytes,
+            unevictable_bytes: self.replicas.unevictable_bytes(),
+            map_version: self.ctx.routing_table().version(),
             sentinel_offset: self.sentinel_offset.get().copied(),
             ..self.ctx.directory.build_status_exchange()
         }
@@ -214,14 +207,13 @@ impl StatusMonitor {
         let (mut bytes, mut unevictable_bytes) = (self.replicas.state_bytes(), self.replicas.unevictable_bytes());
         let latest = self.peer_reports.latest.lock();
         for report in map.nodes().keys().filter_map(|node| latest.get(node)) {
-            bytes += report.health.as_ref().map_or(0, |it| it.memory_bytes);
+            bytes += report.health.memory_bytes;
             unevictable_bytes += report.unevictable_bytes;
         }
         // A standby borrows whatever its keys are.
         let unevictable_bytes = if map.restore_cordon().is_following() { 0 } else { unevictable_bytes };
         LoanTerms {
-            is_borrowing: map.eviction_policy() != EvictionPolicy::NoEviction
-                && map.release().has(Feature::MemoryLoans),
+            is_borrowing: map.eviction_policy() != EvictionPolicy::NoEviction,
             evictable_bytes: bytes.saturating_sub(unevictable_bytes),
             unevictable_bytes,
         }
@@ -230,15 +222,13 @@ impl StatusMonitor {
     /// Returns the memory of the members that have a limit, as they last reported it.
     pub fn memory_parts_of_nodes(&self) -> Vec<NodeMemoryParts> {
         let (table, settings) = (self.ctx.routing_table(), &self.ctx.config.settings);
-        let lends = table.cluster_map().release().has(Feature::MemoryLoans);
         let own = (settings.memory_bytes_max, settings.lendable_bytes, self.replicas.unevictable_bytes());
         let latest = self.peer_reports.latest.lock();
         let parts_of = |&node: &NodeId| {
             let reported =
-                || latest.get(&node).map(|it| (it.memory_bytes_max, it.lendable_bytes, it.unevictable_bytes));
+                || latest.get(&node).map(|it| (it.health.memory_bytes_max, it.lendable_bytes, it.unevictable_bytes));
             let (own_bytes, lendable_bytes, unevictable_bytes) =
                 if node == self.ctx.node_id() { own } else { reported()? };
-            let lendable_bytes = if lends { lendable_bytes } else { 0 };
             Some(NodeMemoryParts { node, own_bytes: own_bytes?, lendable_bytes, unevictable_bytes })
         };
         table.cluster_map().nodes().keys().filter_map(parts_of).collect()
@@ -260,25 +250,23 @@ impl StatusMonitor {
         self.peer_reports.record_report(node, exchange);
         // A node gets its first map from its own replica, which also shows that it has joined.
         let table = self.ctx.routing_table();
-        if let Some(version) = exchange.map_version.filter(|it| table.has_cluster_map() && table.version() < *it) {
-            self.peer_reports.newer_map.send_replace((node, version));
+        if table.has_cluster_map() && table.version() < exchange.map_version {
+            self.peer_reports.newer_map.send_replace((node, exchange.map_version));
         }
-        self.ctx.work.record_peer_reports(node, exchange.work.as_ref().map_or(&[], |it| &it.reports));
+        self.ctx.work.record_peer_reports(node, &exchange.work.reports);
         self.leaders.record_peer_status(node, exchange.eligibility, &exchange.transfers);
         self.leaders.record_peer_replicas(node, &exchange.replicas);
-        self.leaders
-            .record_peer_links(node, exchange.hazards.iter().flat_map(|it| &it.connected_peers).copied().collect());
-        self.leaders.record_arrivals(node, exchange.arrivals.clone().unwrap_or_default());
+        self.leaders.record_peer_links(node, exchange.hazards.connected_peers.iter().copied().collect());
+        self.leaders.record_arrivals(node, exchange.arrivals.clone());
         Ok(())
     }
 
-    /// Returns why a connected peer is not ready, if it runs a release that reports its health.
+    /// Returns why a connected peer is not ready.
     pub(crate) fn why_peer_unready(&self, peer: &PeerHandle) -> Option<String> {
         // A report from before the connection may be that of an earlier process.
-        let age_max = peer.connected_for().filter(|_| peer.supports_health_reports())?;
-        let age_max = age_max.min(limits::PEER_SILENCE_MAX);
+        let age_max = peer.connected_for()?.min(limits::PEER_SILENCE_MAX);
         match self.peer_reports.latest.lock().get(&peer.node_id()) {
-            Some(report) if report.received_at.elapsed() <= age_max => report.health.as_ref()?.unready.clone(),
+            Some(report) if report.received_at.elapsed() <= age_max => report.health.unready.clone(),
             Some(_) | None => Some("it has not reported its state yet".into()),
         }
     }
@@ -291,7 +279,7 @@ impl StatusMonitor {
         }
         self.peer_reports.latest.lock().get(&node).is_some_and(|report| {
             report.replicas.iter().any(|it| it.group.shard == ShardId::META && Some(meta_index) <= it.applied)
-                && report.health.as_ref().is_none_or(|health| health.unready.is_none())
+                && report.health.unready.is_none()
         })
     }
 
@@ -318,7 +306,7 @@ impl StatusMonitor {
             let is_up = is_age_within(peer.and_then(|it| it.heard_ms_ago()), RedisNode::UP_SILENCE_MAX);
             let reports = self.peer_reports.latest.lock();
             let report = reports.get(&node);
-            let is_serving = is_up && report.and_then(|it| it.health.as_ref()?.redis_address.as_ref()).is_some();
+            let is_serving = is_up && report.and_then(|it| it.health.redis_address.as_ref()).is_some();
             RedisNode {
                 node,
                 is_local: false,
@@ -327,8 +315,7 @@ impl StatusMonitor {
                 is_up,
                 is_serving,
                 ports: report.and_then(|it| it.ports),
-                serves_cluster_clients: is_up
-                    && report.and_then(|it| it.health.as_ref()?.ports).is_some_and(has_cluster_port),
+                serves_cluster_clients: is_up && report.and_then(|it| it.health.ports).is_some_and(has_cluster_port),
                 heard_ms_ago: self.ctx.transport().peer(node).and_then(|it| it.heard_ms_ago()),
             }
         };
@@ -440,7 +427,7 @@ impl StatusMonitor {
         let limits = limits.filter(|(node, _)| table.cluster_map().nodes().contains_key(node));
         let memory_bytes_max = limits.filter_map(|(node, bytes)| Some((node, bytes?))).collect_map();
         let unreported = reachable.iter().copied().filter(|node| *node != own && !latest.contains_key(node)).collect();
-        let loads = reachable.iter().filter_map(|node| Some((*node, latest.get(node)?.load.clone()?)));
+        let loads = reachable.iter().filter_map(|node| Some((*node, latest.get(node)?.load.clone())));
         let loads = loads.chain([(own, self.replicas.threads.report())]).collect_map();
         PlacementFacts {
             now: self.replicas.get(ShardId::META).and_then(|meta| meta.time().estimate()),

@@ -14,14 +14,14 @@ pub const CLAIM: BootstrapCall<BootstrapClaim> = PeerCall::new(PeerRequestKind::
 pub const UNCLAIM: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::Unclaim).version(2);
 /// "Create shard 0 of this cluster, for which you were claimed": `2 | cluster u128`.
 pub const INIT_META_SHARD: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::InitMetaShard).version(2);
-/// Asks a node, also one that is to join, for its `memory_max`. A release before 0.4 refuses the question.
+/// Asks a node, also one that is to join, for its `memory_max`.
 pub const MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::MemoryLimit);
-/// Asks it for the most data that it holds as part of a cache, with all that it [lends](steadfast_codec::Feature::MemoryLoans).
+/// Asks it for the most data that it holds as part of a cache, with all that it lends (decision 34).
 pub const CACHE_MEMORY_LIMIT: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::CacheMemoryLimit);
-/// Asks a node that is to join for the free bytes of its disk, if it knows them. A release before 0.6 refuses the question.
+/// Asks a node that is to join for the free bytes of its disk, if it knows them.
 pub const FREE_DISK_SPACE: PeerCall<(), Option<u64>> = PeerCall::new(PeerRequestKind::FreeDiskSpace);
 /// "Add the node at this address, or let it replace the one that was there": `2 | address text`. Done means that the
-/// change has begun, and a refusal may be temporary. A release before 0.4 refuses the question.
+/// change has begun, and a refusal may be temporary.
 pub const JOIN: BootstrapCall<PeerAddress> = PeerCall::new(PeerRequestKind::Join).version(2);
 /// "Is the bootstrap of this cluster abandoned, as far as you know?": `2 | cluster u128`. Done means yes.
 pub const IS_ABANDONED: BootstrapCall<ClusterId> = PeerCall::new(PeerRequestKind::IsAbandoned).version(2);

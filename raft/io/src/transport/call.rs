@@ -59,7 +59,11 @@ impl<Request: Encode + Decode, Response: Encode + Decode> PeerCall<Request, Resp
 
     /// Keeps the call from peers that lack a feature.
     pub const fn needs(self, feature: Feature) -> Self {
-        Self { since: Some(feature.release()), ..self }
+        self.since(feature.release())
+    }
+
+    pub(super) const fn since(self, release: ReleaseVersion) -> Self {
+        Self { since: Some(release), ..self }
     }
 
     /// Puts a version byte before the request.

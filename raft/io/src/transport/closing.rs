@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::frame::{FrameWriteBuffer, GOODBYE, PeerFrame, PeerFrameReader};
 use super::hello::{HandshakeReadError, MemberId};
-use super::refusal::ConnectionRefusal;
+use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 
 /// Timeout for sending the reason when closing a connection.
 pub(super) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,6 +38,12 @@ impl fmt::Display for DisconnectReason {
 }
 
 impl DisconnectReason {
+    /// Returns the text with which this node has refused the peer's release.
+    pub(super) fn release_refusal(&self) -> Option<String> {
+        let Self::ClosedLocally(refusal) = self else { return None };
+        (refusal.code == ConnectionRefusalCode::Version).then(|| refusal.text.clone())
+    }
+
     /// Ranks how informative the reason is, for a node with several addresses.
     pub(super) fn informativeness(&self) -> u8 {
         match self {

@@ -25,6 +25,7 @@ use super::frame::{FrameWriteBuffer, PeerFrameReader};
 use super::hello::{ConnectionPurpose, HandshakeHello, HandshakeInfo, MemberId};
 use super::peer_state::PeerState;
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+use super::release::check_peer_release;
 use super::token::PresentedToken;
 use super::{PeerTransportInner, handshake};
 
@@ -133,7 +134,7 @@ async fn handshake_on_stream(
     judge: &impl Fn(&HandshakeHello) -> Result<(), ConnectionRefusal>,
 ) -> Result<(PeerStream, HandshakeHello, PresentedToken), DisconnectReason> {
     let refusal = match handshake::handshake_as_dialler(&*inner.net, &inner.token, &mut stream, hello.clone()).await {
-        Ok((theirs, token)) => match judge(&theirs) {
+        Ok((theirs, token)) => match check_peer_release(&theirs.info.build).and_then(|()| judge(&theirs)) {
             Ok(()) => return Ok((stream, theirs, token)),
             Err(refusal) => refusal,
         },

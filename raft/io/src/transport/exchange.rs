@@ -1,11 +1,6 @@
 //! The status that two nodes exchange once a second: identity, durable log position, time, the health of disks and
 //! replicas, and the inputs of leader balancing.
 //!
-//! Version 4 is version 3 followed by [`NodeHealthReport`]. It is sent only to peers that run release 0.3 or later.
-//! Version 5 adds [`NodeHazards`], [`NodeLoad`] and [`NodeArrivals`], for peers that run 0.4 or later.
-//! Version 6 adds [`NodeWork`], what a cache may borrow, the place of the Sentinel port and the version of the cluster
-//! map, for peers that run 0.6 or later.
-//!
 //! # Addresses
 //!
 //! Once a second a node also gossips the addresses that its peers advertise.
@@ -36,12 +31,6 @@ use steadfast_sys::progress::WorkStep;
 use super::boots::BootId;
 
 const VERSION: u8 = 6;
-/// The version of releases 0.4 and 0.5.
-const VERSION_WITHOUT_WORK: u8 = 5;
-/// The version of release 0.3.
-const VERSION_WITHOUT_HAZARDS: u8 = 4;
-/// The version of releases 0.1 and 0.2.
-const VERSION_WITHOUT_HEALTH: u8 = 3;
 /// Most replicas of a node: one of each shard.
 const REPLICAS_MAX: usize = limits::SHARDS_MAX as usize + 1;
 
@@ -65,24 +54,21 @@ pub struct PeerStatusMessage {
     pub eligibility: LeaderEligibility,
     /// The recent leadership transfers that the sender knows of, from the last minutes.
     pub transfers: Vec<LeaderTransferRecord>,
-    /// The sender's health. `None`: one of the two nodes runs a release before 0.3.
-    pub health: Option<NodeHealthReport>,
-    /// The sender's hazards, only in an exchange with `health`. `None`: one of the two nodes runs a release before 0.4.
-    pub hazards: Option<NodeHazards>,
-    /// The sender's load, only in an exchange with `hazards`.
-    pub load: Option<NodeLoad>,
-    /// The requests of the sender's clients, only in an exchange with `load`.
-    pub arrivals: Option<NodeArrivals>,
-    /// The sender's long work, only in an exchange with `arrivals`. `None`: one of the two nodes runs a release before 0.6.
-    pub work: Option<NodeWork>,
-    /// What a cache on the sender may borrow beyond its `memory_max`. Only in an exchange with `work`.
-    pub lendable_bytes: Option<u64>,
-    /// The sender's data that the eviction policy must keep. Only in an exchange with `lendable_bytes`.
-    pub unevictable_bytes: Option<u64>,
-    /// The version of the cluster map that the sender goes by. Only in an exchange with `unevictable_bytes`.
-    pub map_version: Option<SlotMapEpoch>,
-    /// What must be added to the sender's Redis port, wrapping, to get its Sentinel port; 0 if it has none. Only in an
-    /// exchange with `map_version`.
+    pub health: NodeHealthReport,
+    pub hazards: NodeHazards,
+    pub load: NodeLoad,
+    /// The requests of the sender's clients.
+    pub arrivals: NodeArrivals,
+    /// The sender's long work.
+    pub work: NodeWork,
+    /// What a cache on the sender may borrow beyond its `memory_max`.
+    pub lendable_bytes: u64,
+    /// The sender's data that the eviction policy must keep.
+    pub unevictable_bytes: u64,
+    /// The version of the cluster map that the sender goes by.
+    pub map_version: SlotMapEpoch,
+    /// What must be added to the sender's Redis port, wrapping, to get its Sentinel port; 0 if it has none. `None`: its
+    /// ports are not open yet.
     pub sentinel_offset: Option<u16>,
 }
 
@@ -152,7 +138,7 @@ pub struct NodeHealthReport {
     pub is_memory_full: bool,
     /// Keys that the node's replicas have recently evicted while it served an import.
     pub import_evicted_keys: u64,
-    /// Where the node serves clients, once it does. Since 0.6, only while it wants Redis clients.
+    /// Where the node serves clients, while it wants Redis clients.
     pub ports: Option<ClientPorts>,
     /// `host:port` at which clients reach the node's plain Redis port, if that is open and wants clients.
     pub redis_address: Option<String>,
@@ -166,7 +152,7 @@ pub struct ClientPorts {
     pub redis_cluster: Option<u16>,
 }
 
-/// A field that takes no bytes when it is absent. All fields after it must then be absent too.
+/// A last field that takes no bytes when it is absent.
 struct OptionalTrailingField;
 
 impl<T: Encode + Decode> CustomFieldCodec<Option<T>> for OptionalTrailingField {
@@ -213,9 +199,9 @@ pub enum LeaderEligibility {
     Draining = 1,
     /// The node's disk is full: it could propose nothing.
     DiskFull = 2,
-    /// The node cannot reach a node that most others reach. Only once all nodes run 0.4.
+    /// The node cannot reach a node that most others reach.
     BrokenLink = 3,
-    /// The node's disk, links or replicas are far slower than those of the others. Only once all nodes run 0.6.
+    /// The node's disk, links or replicas are far slower than those of the others.
     Unfit = 4,
 }
 
@@ -245,14 +231,7 @@ layout!(struct PeerStatusMessage {
     replicas: LengthPrefixedListCodec::U32(REPLICAS_MAX, "number of replicas"),
     eligibility,
     transfers: LengthPrefixedListCodec::U32(limits::TRANSFERS_KEPT_MAX, "number of transfers"),
-    health: OptionalTrailingField,
-    hazards: OptionalTrailingField,
-    load: OptionalTrailingField,
-    arrivals: OptionalTrailingField,
-    work: OptionalTrailingField,
-    lendable_bytes: OptionalTrailingField,
-    unevictable_bytes: OptionalTrailingField,
-    map_version: OptionalTrailingField,
+    health, hazards, load, arrivals, work, lendable_bytes, unevictable_bytes, map_version,
     sentinel_offset: OptionalTrailingField,
 });
 layout!(struct NodeWork { reports: LengthPrefixedListCodec::U32(limits::WORK_REPORTS_MAX, "number of reports on work") });
@@ -287,26 +266,11 @@ layout!(struct GossipedAddress { node, boot, address });
 
 impl PeerStatusMessage {
     pub(crate) fn encode(&self) -> Bytes {
-        (self.format_version(), self).to_bytes()
+        (VERSION, self).to_bytes()
     }
 
     pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
-        let version =
-            body.first().copied().filter(|it| (VERSION_WITHOUT_HEALTH..VERSION).contains(it)).unwrap_or(VERSION);
-        let exchange = Self::from_versioned(body, version, "an exchange")?;
-        if exchange.format_version() != version {
-            return Err(DecodeError::invalid("an exchange's length does not fit its version"));
-        }
-        Ok(exchange)
-    }
-
-    fn format_version(&self) -> u8 {
-        match (&self.health, &self.hazards, &self.work) {
-            (None, ..) => VERSION_WITHOUT_HEALTH,
-            (Some(_), None, _) => VERSION_WITHOUT_HAZARDS,
-            (Some(_), Some(_), None) => VERSION_WITHOUT_WORK,
-            (Some(_), Some(_), Some(_)) => VERSION,
-        }
+        Self::from_versioned(body, VERSION, "an exchange")
     }
 }
 

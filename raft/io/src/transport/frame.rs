@@ -40,7 +40,7 @@ pub(super) const REFUSED: u8 = 129;
 pub(super) const GOODBYE: u8 = 130;
 /// Sent by an acceptor that is shutting down, to stop new requests.
 pub(super) const GO_AWAY: u8 = 131;
-/// Announces a response that exceeds a frame. Since release 0.3.
+/// Announces a response that exceeds a frame.
 pub(super) const LARGE_RESPONSE: u8 = 132;
 pub(super) const RESPONSE_PIECE: u8 = 133;
 
@@ -50,7 +50,8 @@ const COPIED_BYTES_MAX: usize = 16 << 10;
 /// Minimum buffer space for a read.
 const READ_BYTES: usize = 64 << 10;
 
-/// What a frame asks of a peer. The numbers are on the wire. Most kinds have a [`PeerCall`](super::call::PeerCall).
+/// What a frame asks of a peer. Most kinds have a [`PeerCall`](super::call::PeerCall). The numbers are on the wire, and
+/// 40, 51 and 56 are retired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum PeerRequestKind {
@@ -79,8 +80,7 @@ pub enum PeerRequestKind {
     OperatorTransfer = 19,
     /// Clocks, boots and sequences, once a second. Handled by the transport.
     StatusExchange = 32,
-    /// Peer addresses, once a second. Handled by the transport; nodes that do not know it reject it and keep the
-    /// connection.
+    /// Peer addresses, once a second. Handled by the transport.
     AddressGossip = 36,
     /// Record that your data needs this release. From the leader of the meta shard, to nodes that run it.
     PinRelease = 37,
@@ -88,16 +88,12 @@ pub enum PeerRequestKind {
     Publish = 38,
     /// Which channels have subscribers at the receiver, and how many?
     PubSubQuery = 39,
-    /// Limit this group's growth to this many bytes, or shrink it. From a node that is half full, to the leader.
-    MemoryBudget = 40,
     /// Recent events of this group, for watches.
     ShardEvents = 41,
     /// Which keyspace notifications are published.
     NotifyFlags = 42,
     /// Store, fetch or flush cached scripts.
     ScriptCache = 50,
-    /// End the slow scripts that you run.
-    ScriptKill = 51,
     /// Which key does this cursor of `SCAN` stand for?
     CursorLookup = 43,
     /// Open, read or close a view of a collection of this group.
@@ -126,8 +122,6 @@ pub enum PeerRequestKind {
     FinalOutcome = 54,
     /// The sender's numbers of subscribers, for the receiver's scripts.
     SubscriberCounts = 55,
-    /// Asks any replica of a shard how many keys it has.
-    KeyCounts = 56,
     /// A node of no cluster asks to be let in.
     Join = 57,
     /// Bootstrap: may the others give up their claims?
@@ -146,22 +140,22 @@ pub enum PeerRequestKind {
     KeyUses = 64,
     /// The sender's blocked clients, so that those of all nodes take turns.
     Waiters = 65,
-    /// A [`Self::MemoryBudget`] that also names the size of the sender's replica.
-    SizedMemoryBudget = 66,
+    /// Limit this group's growth to this many bytes, or shrink it. From a node that is half full, to the leader.
+    MemoryBudget = 66,
     /// Asks for the receiver's cluster map.
     FetchMap = 67,
     /// Asks a follower how far it has applied its log, once it has reached an entry or has tried for a moment.
     AwaitApplied = 68,
     /// Ends scripts, and tells which they were.
-    LastingKill = 69,
-    /// A [`Self::KeyCounts`] that also counts the hashes with expiring fields.
-    KeyAndHashCounts = 70,
+    ScriptKill = 69,
+    /// Asks any replica of a shard how many keys it has.
+    KeyCounts = 70,
     /// Asks for how long a node has seen no use of some keys.
     IdleTimes = 71,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 50] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -195,7 +189,6 @@ impl PeerRequestKind {
         Self::FinalOutcome,
         Self::SubscriberCounts,
         Self::KeyCounts,
-        Self::KeyAndHashCounts,
         Self::ProbeHistory,
         Self::InspectHttp,
         Self::InspectRedisClients,
@@ -210,10 +203,8 @@ impl PeerRequestKind {
         Self::CacheMemoryLimit,
         Self::KeyUses,
         Self::Waiters,
-        Self::SizedMemoryBudget,
         Self::FetchMap,
         Self::AwaitApplied,
-        Self::LastingKill,
         Self::IdleTimes,
     ];
 

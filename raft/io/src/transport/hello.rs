@@ -33,7 +33,7 @@ const PROOF: u8 = 4;
 
 const SEAL: u8 = 5;
 
-/// What a connection is for. The numbers are on the wire.
+/// What a connection is for. The numbers are on the wire, and 4 is retired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum ConnectionPurpose {
@@ -41,19 +41,6 @@ pub(crate) enum ConnectionPurpose {
     Snapshot = 2,
     /// Cluster bootstrap: the ends need not be members.
     Bootstrap = 3,
-    /// The reads that one thread forwards. Only releases 0.3 and 0.4 open such connections.
-    Reads = 4,
-}
-
-impl ConnectionPurpose {
-    /// Returns the part of a limit that a connection for this purpose gets. A peer's connections for reads together
-    /// stay within one limit.
-    pub(super) fn share_of(self, limit_bytes: usize) -> usize {
-        match self {
-            Self::Reads => limit_bytes / limits::READ_CONNECTIONS_PER_PEER_MAX,
-            Self::Requests | Self::Snapshot | Self::Bootstrap => limit_bytes,
-        }
-    }
 }
 
 /// Which node of which cluster a peer is.
@@ -253,7 +240,6 @@ impl HandshakeHeader {
                     1 => ConnectionPurpose::Requests,
                     2 => ConnectionPurpose::Snapshot,
                     3 => ConnectionPurpose::Bootstrap,
-                    4 => ConnectionPurpose::Reads,
                     other => {
                         return Err(DecodeError::Invalid(format!("a connection for purpose {other}")));
                     }

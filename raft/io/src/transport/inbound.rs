@@ -30,6 +30,7 @@ use super::outbound::{check_boot_is_current, idle_timeout_error, is_eof, log_dis
 use super::peer_state::{PeerState, SeenBoot};
 use super::pieces::ResponseSplitter;
 use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+use super::release::check_peer_release;
 use super::token::PresentedToken;
 use super::{IncomingPeerRequest, PeerTransportInner};
 
@@ -99,7 +100,7 @@ async fn handle_connection(
     let purpose = hello.purpose;
     let about = InboundPeerInfo { node, member, purpose, number, boot: hello.info.current_boot().boot, token };
     let end = serve_inbound(Arc::clone(&inner), known, about, stream).await;
-    if matches!(purpose, ConnectionPurpose::Bootstrap | ConnectionPurpose::Reads) {
+    if purpose == ConnectionPurpose::Bootstrap {
         return tracing::debug!(from, ?purpose, %end, "connection closed");
     }
     let is_news = inner.should_log_rejection(&from, &end);
@@ -182,12 +183,12 @@ fn validate_caller(
     {
         return Err(ConnectionRefusal::node_removed(node));
     }
+    // Also for a bootstrap, or an old cluster could claim a new node.
+    check_peer_release(&hello.info.build)?;
     handshake::validate_dialler_identity(own, hello, known || is_news)?;
     match hello.purpose {
         ConnectionPurpose::Bootstrap => Ok(()),
-        ConnectionPurpose::Requests | ConnectionPurpose::Snapshot | ConnectionPurpose::Reads => {
-            (inner.callbacks.accept)(&hello.info)
-        }
+        ConnectionPurpose::Requests | ConnectionPurpose::Snapshot => (inner.callbacks.accept)(&hello.info),
     }
 }
 
@@ -312,7 +313,7 @@ impl InboundPeerConnection<'_> {
 
     /// Whether another request may start. If not, the peer's queue fills instead (back-pressure).
     fn can_start_request(&self) -> bool {
-        let bytes_max = self.remote.purpose.share_of(limits::SEND_QUEUE_BYTES_MAX);
+        let bytes_max = limits::SEND_QUEUE_BYTES_MAX;
         self.running.len() < limits::FRAMES_INFLIGHT_MAX
             && self.running_bytes < bytes_max
             && self.outgoing.pending_bytes() < bytes_max
@@ -321,7 +322,7 @@ impl InboundPeerConnection<'_> {
     /// Whether requests in progress may go on. A small request can have a large response, which takes no memory until
     /// it is built, and then delays every acknowledgement behind it.
     fn can_buffer_responses(&self) -> bool {
-        self.outgoing.pending_bytes() < self.remote.purpose.share_of(limits::RESPONSES_QUEUED_BYTES_MAX)
+        self.outgoing.pending_bytes() < limits::RESPONSES_QUEUED_BYTES_MAX
     }
 
     /// Asks the peer to stop sending requests.
@@ -407,7 +408,6 @@ impl InboundPeerConnection<'_> {
             // A backup asks the members what is otherwise asked of a node that joins.
             ConnectionPurpose::Requests => !bootstrap || kind == PeerRequestKind::MemoryLimit,
             ConnectionPurpose::Snapshot => !bootstrap,
-            ConnectionPurpose::Reads => matches!(kind, PeerRequestKind::Forward | PeerRequestKind::AddressGossip),
         };
         if !is_allowed {
             let text = format!("{kind:?} does not belong on this connection");
@@ -420,18 +420,7 @@ impl InboundPeerConnection<'_> {
         let exchange = PeerStatusMessage::decode(body)?;
         let taken = (self.inner.callbacks.on_exchange)(self.remote.node, &exchange);
         taken.map_err(DisconnectReason::ClosedLocally)?;
-        let mut own = (self.inner.callbacks.make_exchange)();
-        // In the version of the request, which the peer certainly reads.
-        own.health.take_if(|_| exchange.health.is_none());
-        own.hazards.take_if(|_| exchange.hazards.is_none());
-        own.load.take_if(|_| own.hazards.is_none());
-        own.arrivals.take_if(|_| own.hazards.is_none());
-        own.work.take_if(|_| exchange.work.is_none());
-        own.lendable_bytes.take_if(|_| own.work.is_none());
-        own.unevictable_bytes.take_if(|_| own.lendable_bytes.is_none());
-        own.map_version.take_if(|_| own.unevictable_bytes.is_none());
-        own.sentinel_offset.take_if(|_| own.map_version.is_none());
-        Ok(own.encode())
+        Ok((self.inner.callbacks.make_exchange)().encode())
     }
 
     /// Queues a response, and any others that are ready.

@@ -76,6 +76,7 @@ pub mod offload;
 mod outbound;
 pub mod peer_state;
 mod pieces;
+mod release;
 #[cfg(test)]
 mod tests;
 

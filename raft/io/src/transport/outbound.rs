@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
+use steadfast_codec::limits;
 use steadfast_codec::types::{BootNumber, GroupId, NodeId};
-use steadfast_codec::{Feature, limits};
 use steadfast_sys::net::PeerAddress;
 use steadfast_sys::runtime::{self, watch};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -245,16 +245,7 @@ impl OutboundPeerConnection<'_> {
     }
 
     fn send_status_exchange(&mut self) {
-        let mut own = (self.inner.callbacks.make_exchange)();
-        own.health.take_if(|_| !self.peer.has(Feature::HealthReports));
-        own.hazards.take_if(|_| !self.peer.has(Feature::LinkReports));
-        own.load.take_if(|_| own.hazards.is_none());
-        own.arrivals.take_if(|_| own.hazards.is_none());
-        own.work.take_if(|_| !self.peer.has(Feature::WorkReports));
-        own.lendable_bytes.take_if(|_| own.work.is_none());
-        own.unevictable_bytes.take_if(|_| own.lendable_bytes.is_none());
-        own.map_version.take_if(|_| own.unevictable_bytes.is_none());
-        own.sentinel_offset.take_if(|_| own.map_version.is_none());
+        let own = (self.inner.callbacks.make_exchange)();
         let asked = self.link.enqueue_request(PeerRequestKind::StatusExchange, GroupId::default(), own.encode());
         (self.exchange, self.exchange_sent_at) = (asked.ok(), Instant::now());
         self.send_addresses(&self.inner.addresses_to_gossip(self.peer.node));
@@ -262,7 +253,7 @@ impl OutboundPeerConnection<'_> {
 
     fn send_addresses(&self, addresses: &[GossipedAddress]) {
         let seen = exchange::encode_addresses(addresses);
-        // The response is ignored: the peer may not know this kind of request.
+        // The addresses are only hints, so the response does not matter.
         drop(self.link.enqueue_request(PeerRequestKind::AddressGossip, GroupId::default(), seen));
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::limits::ROUND_TRIPS_KEPT;
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
-use steadfast_codec::{Decode, Encode, Feature};
+use steadfast_codec::{Decode, Encode};
 use steadfast_sys::net::PeerAddress;
 use steadfast_sys::runtime::{self, AbortOnDrop};
 
@@ -116,8 +116,12 @@ impl PeerHandle {
     /// Returns why no connection to the peer can be made, if the last try failed.
     pub fn unreachable_reason(&self) -> Option<UnreachableReason> {
         let missed = self.state.lock_last_failure();
-        let (since, why) = missed.as_ref()?;
-        Some(UnreachableReason { for_ms: to_millis(since.elapsed()), why: why.clone() })
+        missed.as_ref().map(|it| UnreachableReason { for_ms: to_millis(it.since.elapsed()), why: it.why.clone() })
+    }
+
+    /// Returns why the last try failed, if this node refused the peer's release.
+    pub fn release_refusal(&self) -> Option<String> {
+        self.state.lock_last_failure().as_ref()?.release_refusal.clone()
     }
 
     pub fn announcement(&self) -> Option<PeerAnnouncement> {
@@ -125,13 +129,8 @@ impl PeerHandle {
     }
 
     /// Returns the release that the peer last announced.
-    pub(crate) fn release(&self) -> Option<ReleaseVersion> {
+    pub fn release(&self) -> Option<ReleaseVersion> {
         self.state.release()
-    }
-
-    /// Whether the peer's release sends health reports.
-    pub fn supports_health_reports(&self) -> bool {
-        self.state.has(Feature::HealthReports)
     }
 
     pub fn listed_address(&self) -> PeerAddress {

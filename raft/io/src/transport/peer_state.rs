@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
-use steadfast_codec::Feature;
 use steadfast_codec::limits::ROUND_TRIPS_KEPT;
 use steadfast_codec::types::{BootNumber, NodeId, ReleaseVersion};
 use steadfast_sys::net::PeerAddress;
@@ -37,11 +36,19 @@ pub(super) struct PeerState {
     /// How long the last exchanges took.
     pub(super) round_trips: Mutex<VecDeque<Duration>>,
     /// Why the peer cannot be reached, and since when.
-    last_failure: Mutex<Option<(Instant, String)>>,
+    last_failure: Mutex<Option<ConnectFailure>>,
     pub(super) origin: Instant,
     /// Milliseconds from `origin` to the last contact, plus 1; 0 for never.
     pub(super) heard_ms: AtomicU64,
     pub(super) counters: PeerCounters,
+}
+
+pub(super) struct ConnectFailure {
+    /// When the first of the failures in a row happened.
+    pub(super) since: Instant,
+    pub(super) why: String,
+    /// Why this node refuses the peer, if the reason is the peer's release.
+    pub(super) release_refusal: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -144,11 +151,6 @@ impl PeerState {
         }
     }
 
-    /// Whether the peer is known to have a feature.
-    pub(super) fn has(&self, feature: Feature) -> bool {
-        self.release().is_some_and(|release| release.has(feature))
-    }
-
     pub(super) fn release(&self) -> Option<ReleaseVersion> {
         self.lock_addresses().announced.as_ref().and_then(|it| ReleaseVersion::parse(&it.build))
     }
@@ -164,14 +166,14 @@ impl PeerState {
     /// Records that the peer is unreachable at `address`; returns whether that is a change.
     pub(super) fn record_failure_and_tell_if_new(&self, address: &PeerAddress, end: &DisconnectReason) -> bool {
         let mut missed = self.lock_last_failure();
-        let now = format!("{address}: {end}");
-        let is_news = missed.as_ref().is_none_or(|(_, before)| *before != now);
-        let since = missed.as_ref().map_or_else(Instant::now, |(since, _)| *since);
-        *missed = Some((since, now));
+        let why = format!("{address}: {end}");
+        let is_news = missed.as_ref().is_none_or(|before| before.why != why);
+        let since = missed.as_ref().map_or_else(Instant::now, |before| before.since);
+        *missed = Some(ConnectFailure { since, why, release_refusal: end.release_refusal() });
         is_news
     }
 
-    pub(super) fn lock_last_failure(&self) -> MutexGuard<'_, Option<(Instant, String)>> {
+    pub(super) fn lock_last_failure(&self) -> MutexGuard<'_, Option<ConnectFailure>> {
         self.last_failure.lock()
     }
 

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 use steadfast_backup::checkpoint::is_whole_copy;
 use steadfast_backup::format::{BackupBlock, BackupEncoder, BackupHeader, FORMAT_RELEASE, FileMark};
-use steadfast_codec::Feature;
 use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_raft::node::api::{InflightLimitKind, RequestError, RequestRefusal};
 use steadfast_raft::replica::workspaces::HoldGrant;
@@ -64,16 +63,12 @@ impl<'a> AdminHandle<'a> {
     /// Fixes the instant of a backup. The caller must be an administrator.
     pub fn begin_backup(self, kind: BackupKind, deadline: Instant) -> BoxFuture<'a, Result<BackupStream, BackupError>> {
         Box::pin(async move {
-            self.node.require(Feature::Backups, deadline).await?;
+            self.inner.router.wait_for_supported_release(deadline).await?;
             let (request, base) = match kind {
                 BackupKind::Plain => (BackupCutRequest::Backup, None),
-                BackupKind::Marked { .. } if !self.node.cluster_has(Feature::ChangeStreams) => {
-                    return Err(RequestError::NotApplied(RequestRefusal::OldRelease).into());
-                }
                 BackupKind::Marked { previous, is_whole } => {
                     let base = previous.filter(|_| !is_whole);
-                    let is_incremental = base.is_some() && self.node.cluster_has(Feature::IncrementalMarks);
-                    (BackupCutRequest::Mark { previous, is_incremental }, base)
+                    (BackupCutRequest::Mark { previous, is_incremental: base.is_some() }, base)
                 }
             };
             let memory_limits = self.configured_memory_limits().await;
@@ -84,13 +79,9 @@ impl<'a> AdminHandle<'a> {
                     cut => cut?,
                 };
                 let mark = (kind != BackupKind::Plain).then(|| FileMark { id: cut[0].1.token, base });
-                // Until an upgrade ends, the former release can restore the file.
-                let release = self.node.settings().routing_table_linearizable(deadline).await?.cluster_map().release();
-                let limits =
-                    release.has(Feature::BackupMemoryLimits).then(|| BackupBlock::MemoryLimits(memory_limits.clone()));
                 let header = BackupHeader {
                     cluster: self.node.cluster_id().unwrap_or_default(),
-                    release: release.min(FORMAT_RELEASE),
+                    release: FORMAT_RELEASE,
                     taken_at: cut.iter().map(|(_, grant)| grant.time).max().unwrap_or_default(),
                     shards: u32::try_from(cut.len()).expect("their number is bounded"),
                 };
@@ -106,7 +97,7 @@ impl<'a> AdminHandle<'a> {
                     Ok(views) => {
                         let first = views.first().map(|view| BackupBlock::Shard(view.summary));
                         let due = std::iter::once(BackupBlock::Header(header))
-                            .chain(limits)
+                            .chain([BackupBlock::MemoryLimits(memory_limits.clone())])
                             .chain(mark.map(BackupBlock::Mark))
                             .chain(first)
                             .collect();
@@ -161,7 +152,6 @@ impl<'a> AdminHandle<'a> {
     /// Records that a backup is safely stored, which only the client that took it knows.
     pub fn record_backup(self, taken_at: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
-            self.node.require(Feature::Backups, deadline).await?;
             let command = MetaCommand::BackupStored(self.time_of_data(taken_at));
             self.inner.router.change_map(command, deadline).await.map(drop)
         })

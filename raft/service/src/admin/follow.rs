@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use steadfast_backup::checkpoint::Checkpoint;
 pub use steadfast_cluster::status::reports::NodeMemoryParts;
 use steadfast_codec::types::{LogTime, Revision, ShardId};
-use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, Feature, LIST32, layout};
+use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, LIST32, layout};
 use steadfast_io::transport::call::{RawBody, Repeated};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_state::commands::validate_call_within;
@@ -33,7 +33,7 @@ use steadfast_state::machine::recovery::revision_floor;
 use tokio::time::{Instant, timeout_at};
 
 use super::AdminHandle;
-use super::restore::{ClusterSettings, RestoreError, check_has_cordons};
+use super::restore::{ClusterSettings, RestoreError};
 use crate::keys::views::{VIEW, ViewRequest};
 
 const ENDED: RequestError = RequestError::NotApplied(RequestRefusal::Restore(RestoreRefusal::Superseded));
@@ -48,7 +48,6 @@ pub enum FollowRequest {
     Replay(Vec<RedisCall>),
     /// Shows the replicator's progress in the cluster's status and metrics.
     Report(FollowProgress),
-    Settings(ClusterSettings),
     /// Replaces all function libraries by those with this code.
     Libraries(Vec<Bytes>),
     /// The reply lists how many keys each database has, overdue ones included.
@@ -58,24 +57,15 @@ pub enum FollowRequest {
     /// A batch of a restore: of the `attempt` that holds the cordon, or else into a cluster that serves. If it begins
     /// with a checkpoint, it is applied as a `Replay` is. Otherwise each shard applies its calls, perhaps repeatedly.
     /// Since 0.5.
-    Load {
-        attempt: Option<u64>,
-        calls: Vec<RedisCall>,
-    },
-    /// `Settings`, unless the request is late: the main checkpoint is no longer this one. Since 0.5.
-    SettingsAt {
-        checkpoint: Bytes,
-        settings: ClusterSettings,
-    },
+    Load { attempt: Option<u64>, calls: Vec<RedisCall> },
+    /// Replaces the settings, unless the request is late: the main checkpoint is no longer this one.
+    SettingsAt { checkpoint: Bytes, settings: ClusterSettings },
     /// The reply has the release that all nodes run. Since 0.6, as are the next four.
     Release,
     /// Closes the cluster to clients' writes, unless the request is late: the checkpoint of promotions is no longer this.
     HandOver(Bytes),
     /// `End`, unless the request is late: the main checkpoint is no longer this one.
-    EndAt {
-        checkpoint: Bytes,
-        revision: Revision,
-    },
+    EndAt { checkpoint: Bytes, revision: Revision },
     /// The reply has the [`NodeMemoryParts`] of each node that has a limit.
     Memory,
     /// Has the nodes keep a mark for a switch. The reply is 1 if each shard has a replica that still has it, or else 0.
@@ -87,7 +77,7 @@ layout!(enum FollowRequest, "request of a replicator" {
     2 => Read(calls: LIST32),
     3 => Replay(calls: LIST32),
     4 => Report(progress),
-    5 => Settings(settings),
+    // 5 is retired.
     6 => Libraries(codes),
     7 => CountKeys,
     8 => End(revision),
@@ -113,8 +103,7 @@ impl FollowRequest {
             return Err(DecodeError::invalid("its format is unknown"));
         }
         let request = Self::from_bytes(message)?;
-        if matches!(&request, Self::Settings(settings) | Self::SettingsAt { settings, .. } if !settings.fits_into_entries())
-        {
+        if matches!(&request, Self::SettingsAt { settings, .. } if !settings.fits_into_entries()) {
             return Err(DecodeError::OutOfBounds { what: "settings" });
         }
         Ok(request)
@@ -125,8 +114,7 @@ impl<'a> AdminHandle<'a> {
     /// Serves a replicator, who must be an administrator.
     pub fn follow(self, request: FollowRequest, deadline: Instant) -> BoxFuture<'a, Result<RedisReply, RestoreError>> {
         Box::pin(async move {
-            self.node.require(Feature::Backups, deadline).await?;
-            self.inner.ctx.with_cluster_map(check_has_cordons)?;
+            self.inner.router.wait_for_supported_release(deadline).await?;
             let settings = self.node.settings();
             match request {
                 FollowRequest::Begin => Box::pin(self.begin_following(deadline)).await?,
@@ -136,7 +124,6 @@ impl<'a> AdminHandle<'a> {
                     self.inner.router.change_map(MetaCommand::Followed(progress), deadline).await?;
                 }
                 FollowRequest::Load { attempt, calls } => {
-                    self.node.require(Feature::PatchLoads, deadline).await?;
                     return Ok(match calls.iter().try_for_each(|call| self.check_replicator_call(call)) {
                         Ok(()) => Box::pin(self.load(attempt, calls, deadline)).await?,
                         Err(why) => why.into(),
@@ -144,7 +131,7 @@ impl<'a> AdminHandle<'a> {
                 }
                 FollowRequest::SettingsAt { checkpoint, .. }
                     if checkpoint != self.checkpoint(MAIN_CHECKPOINT, deadline).await? => {}
-                FollowRequest::Settings(new) | FollowRequest::SettingsAt { settings: new, .. } => {
+                FollowRequest::SettingsAt { settings: new, .. } => {
                     let table = settings.routing_table_linearizable(deadline).await?;
                     let node = self.node.for_restore(Some(following_number(table.cluster_map())?));
                     Box::pin(node.admin().replace_settings(&new, table.cluster_map(), deadline)).await?;
@@ -211,7 +198,6 @@ impl<'a> AdminHandle<'a> {
     }
 
     async fn hold_mark(self, mark: u64, deadline: Instant) -> Result<bool, RequestError> {
-        self.node.require(Feature::Handovers, deadline).await?;
         let table = self.node.settings().routing_table_linearizable(deadline).await?;
         let data_shards = table.cluster_map().shards().values().filter(|shard| !shard.slots.is_empty());
         let mut lacking: BTreeSet<ShardId> = data_shards.map(|shard| shard.group.shard).collect();
@@ -229,7 +215,6 @@ impl<'a> AdminHandle<'a> {
     }
 
     async fn hand_over(self, marker: Bytes, deadline: Instant) -> Result<(), RequestError> {
-        self.node.require(Feature::Handovers, deadline).await?;
         loop {
             // In this order: whoever opens the cluster again changes the checkpoint first, and then the cordon.
             let before =
@@ -267,9 +252,6 @@ impl<'a> AdminHandle<'a> {
 
     /// Ends what the cluster's own clients have left: their locks, ephemeral keys and results say nothing of the source.
     async fn forget_clients(self, attempt: u64, deadline: Instant) -> Result<(), RequestError> {
-        if !self.node.cluster_has(Feature::PatchLoads) {
-            return Ok(());
-        }
         let node = self.node.for_restore(Some(attempt));
         loop {
             let table = self.inner.ctx.routing_table();

@@ -4,7 +4,6 @@ use futures_util::future::BoxFuture;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use steadfast_codec::Feature;
 use steadfast_codec::types::LogTime;
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::jobs::{Job, JobKind, JobRecord, JobReport};
@@ -89,7 +88,6 @@ impl<'a> AdminHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Option<u64>, RequestError>> {
         Box::pin(async move {
-            self.node.require(Feature::Jobs, deadline).await?;
             let taken_at = taken_at.min(LogTime(self.node.wall_ms() + AHEAD_MS_MAX));
             let report = JobReport { job: job.clone(), taken_at, protects_until: self.time_of_data(taken_at) };
             self.inner.router.change_map(MetaCommand::JobReported(report), deadline).await?;
@@ -107,7 +105,6 @@ impl<'a> AdminHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
-            self.node.require(Feature::Jobs, deadline).await?;
             if job.kind == JobKind::Backup {
                 return Ok(());
             }
@@ -124,7 +121,6 @@ impl<'a> AdminHandle<'a> {
     /// Forgets a job, until it reports again. Returns whether there was one.
     pub fn retire_job(self, id: u64, deadline: Instant) -> BoxFuture<'a, Result<bool, RequestError>> {
         Box::pin(async move {
-            self.node.require(Feature::Jobs, deadline).await?;
             self.node.settings().commit_meta_command_and_wait(MetaCommand::RetireJob(id), deadline).await
         })
     }

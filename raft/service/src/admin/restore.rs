@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use steadfast_codec::types::{Database, GroupId, LogTime, NodeId, Revision, ShardId, Slot};
-use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, Feature, limits};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, limits};
 use steadfast_io::transport::bootstrap::MEMORY_LIMIT;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_state::entry::access::UserDirectory;
@@ -58,11 +58,11 @@ pub struct ClusterSettings {
     pub libraries: Arc<FunctionLibraries>,
     pub namespaces: Arc<NamespaceTable>,
     pub eviction: EvictionPolicy,
-    /// `None`: they stay as they are. Only for a cluster with [`Feature::Handovers`].
+    /// `None`: they stay as they are.
     pub notify_flags: Option<NotifyFlags>,
 }
 
-/// Settings are the end of their message, and release 0.5's end before the flags.
+/// Settings are the end of their message, which lacks the flags if they stay as they are.
 impl Encode for ClusterSettings {
     fn put(&self, out: &mut impl ByteSink) {
         (&self.users, &self.libraries, &self.namespaces, self.eviction).put(out);
@@ -129,9 +129,7 @@ impl<'a> AdminHandle<'a> {
     /// Checks, without a change, that [`Self::start_restore`] would accept this backup.
     pub fn check_restore(self, backup: u64, deadline: Instant) -> BoxFuture<'a, Result<(), RestoreError>> {
         Box::pin(async move {
-            self.node.require(Feature::Backups, deadline).await?;
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
-            check_has_cordons(table.cluster_map())?;
             self.check_empty(table.cluster_map(), backup, deadline).await
         })
     }
@@ -176,11 +174,9 @@ impl<'a> AdminHandle<'a> {
     /// Returns that attempt's number.
     pub fn start_restore(self, start: RestoreStart, deadline: Instant) -> BoxFuture<'a, Result<u64, RestoreError>> {
         Box::pin(async move {
-            self.node.require(Feature::Backups, deadline).await?;
             let (before, cordon) = loop {
                 let table = self.node.settings().routing_table_linearizable(deadline).await?;
                 let (map, before) = (table.cluster_map(), table.cluster_map().restore_cordon());
-                check_has_cordons(map)?;
                 if before.is_following() {
                     return Err(RestoreError::Following);
                 }
@@ -219,11 +215,10 @@ impl<'a> AdminHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), RestoreError>> {
         Box::pin(async move {
-            self.node.require(Feature::Backups, deadline).await?;
             let table = self.node.settings().routing_table_linearizable(deadline).await?;
             self.check_empty(table.cluster_map(), start.backup, deadline).await?;
             self.check_fits(table.cluster_map(), bytes)?;
-            if check_has_cordons(table.cluster_map()).is_ok() {
+            if true {
                 self.start_restore(start, deadline).await?;
                 // The node that gets an import finds the attempt in its own map.
                 self.node.settings().wait_for_map_propagation(deadline).await;
@@ -407,14 +402,6 @@ impl<'a> AdminHandle<'a> {
                 return Err(RestoreError::TooLarge { node, bytes, bytes_max });
             }
         }
-        Ok(())
-    }
-}
-
-pub(super) fn check_has_cordons(map: &ClusterMap) -> Result<(), RequestError> {
-    if !map.release().has(Feature::RestoreCordons) {
-        Err(RequestError::NotApplied(RequestRefusal::OldRelease))
-    } else {
         Ok(())
     }
 }

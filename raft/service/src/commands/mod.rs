@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::Feature;
-use steadfast_codec::types::{Database, ReleaseVersion, Slot};
+use steadfast_codec::types::{Database, Slot};
 use steadfast_lua::library;
-use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use steadfast_state::commands;
 use steadfast_state::commands::eval::{FCALL, FCALL_RO, NO_FUNCTION};
 use steadfast_state::commands::key::sort;
@@ -76,14 +74,8 @@ impl CommandsHandle<'_> {
 
     /// Validates a call, and returns it as it is to be run.
     pub fn prepare_call(self, call: RedisCall) -> Result<PreparedCall, Failure> {
-        // A new cluster has yet to record its release. The call waits for that, and is checked again.
-        let release = Some(self.node.cluster_release()).filter(|release| *release != ReleaseVersion::FIRST);
-        let release = release.unwrap_or(ReleaseVersion::LATEST);
-        let request_limits = self.request_limits_at(release);
-        let explain = |why: Failure| {
-            if why.kind() == FailureKind::Limit { why.with_suffix(self.request_limits_hint()) } else { why }
-        };
-        let spec = commands::validate_call_within(&call, release, request_limits).map_err(explain)?;
+        let request_limits = self.request_limits();
+        let spec = commands::validate_call_within(&call, self.node.cluster_release(), request_limits)?;
         call.keys().try_for_each(|name| self.check_key_size(name))?;
         if let Some(args) = call.geosearchstore_args() {
             let (operation, _) = commands::CommandSpec::by_name(b"GEOSEARCHSTORE").expect("it is listed");
@@ -98,7 +90,7 @@ impl CommandsHandle<'_> {
         let (bytes, bytes_max) = (prepared.summary.encoded_bytes, request_limits.request_bytes_max);
         if bytes_max < bytes {
             let why = format!("the command has {bytes} bytes, and request_bytes_max is {bytes_max}");
-            return Err(explain(Failure::limit_exceeded(why)));
+            return Err(Failure::limit_exceeded(why));
         }
         if !prepared.summary.is_ordinary {
             self.check_slots(spec, &prepared.call, prepared.summary.slot)?;
@@ -114,7 +106,7 @@ impl CommandsHandle<'_> {
                 sort::check_patterns_stay_in_slot(&call.args, first)?;
             }
             if is_apart {
-                return Err(CROSSSLOT.with_suffix(self.cross_slot_hint()));
+                return Err(CROSSSLOT);
             }
         }
         Ok(())
@@ -122,35 +114,16 @@ impl CommandsHandle<'_> {
 
     /// Returns the call by which a transaction runs a command about all keys in its place among the others.
     pub fn keyspace_call(self, db: Database, words: Vec<Bytes>) -> Result<RedisCall, Failure> {
-        let why = if self.node.forwarding != ForwardingMode::Proxy || !self.node.sees_all_keys() {
-            "it concerns all keys, which takes the port of --redis"
-        } else if self.node.cluster_release().is_known_to_lack(Feature::CrossShardRequests) {
-            "that needs release 0.3 on all nodes"
-        } else {
-            let call = RedisCall::of(&commands::script::KEYSPACE, db, words);
-            return commands::validate_call(&call, ReleaseVersion::LATEST).map(|_| call);
-        };
-        let name = words[0].to_ascii_lowercase();
-        Err(format!("'{}' cannot be part of a transaction here: {why}; send it without MULTI", name.escape_ascii())
-            .into())
-    }
-
-    /// Returns the version of Redis that this node reports to clients.
-    pub fn redis_version(self) -> &'static str {
-        commands::redis_version(self.node.cluster_release())
-    }
-
-    /// Checks calls again that may have been validated before a new cluster had recorded which release its nodes run.
-    pub(super) fn check_calls_supported<'a>(
-        self,
-        mut calls: impl Iterator<Item = &'a RedisCall>,
-    ) -> Result<(), RequestError> {
-        let release = self.node.cluster_release();
-        if release < ReleaseVersion::LATEST
-            && calls.any(|call| commands::validate_call_within(call, release, self.request_limits_at(release)).is_err())
-        {
-            return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
+        if !self.may_use_all_shards() {
+            let name = words[0].to_ascii_lowercase();
+            return Err(format!(
+                "'{}' cannot be part of a transaction here: it concerns all keys, which takes the port of --redis; send \
+                 it without MULTI",
+                name.escape_ascii()
+            )
+            .into());
         }
-        Ok(())
+        let call = RedisCall::of(&commands::script::KEYSPACE, db, words);
+        commands::validate_call(&call, self.node.cluster_release()).map(|_| call)
     }
 }

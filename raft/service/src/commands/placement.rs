@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use steadfast_codec::Feature;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_raft::node::context::RoutingTable;
@@ -53,18 +52,9 @@ impl<'a> CommandsHandle<'a> {
         !self.node.is_for_cluster_client && self.may_use_all_shards()
     }
 
-    /// Whether a request may reach all shards, as a script or a flush does: on one shard, or once all nodes run 0.3.
+    /// Whether a request may reach all shards, as a script or a flush does.
     pub(crate) fn may_use_all_shards(self) -> bool {
-        // A new cluster has yet to record its release. The request waits for that, and is checked again.
-        self.node.forwarding == ForwardingMode::Proxy
-            && self.node.sees_all_keys()
-            && (!self.node.cluster_release().is_known_to_lack(Feature::CrossShardRequests) || self.has_one_shard())
-    }
-
-    /// Returns what to add to the refusal of keys in several slots.
-    pub fn cross_slot_hint(self) -> &'static str {
-        let routes_itself = self.node.is_for_cluster_client || self.node.forwarding != ForwardingMode::Proxy;
-        if routes_itself { "" } else { "; keys of any slots work together once all nodes run 0.3" }
+        self.node.forwarding == ForwardingMode::Proxy && self.node.sees_all_keys()
     }
 
     pub fn has_one_shard(self) -> bool {

@@ -19,7 +19,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use steadfast_codec::{Feature, layout, limits};
+use steadfast_codec::{layout, limits};
 use steadfast_io::transport::call::{PeerCall, PendingCall, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_lua::library;
@@ -33,19 +33,12 @@ use tokio::time::{Instant, timeout_at};
 use super::CommandsHandle;
 
 pub(crate) const SCRIPT_CACHE: PeerCall<ScriptRequest, Repeated<CachedScript>> =
-    PeerCall::new(PeerRequestKind::ScriptCache)
-        .needs(Feature::SharedScriptCache)
-        .request_version(1)
-        .timeout(PEER_TIMEOUT);
-
-/// Ends a peer's slow scripts. The response says whether there was one.
-pub(crate) const SCRIPT_KILL: PeerCall<(), bool> =
-    PeerCall::new(PeerRequestKind::ScriptKill).needs(Feature::SlowScripts).timeout(PEER_TIMEOUT);
+    PeerCall::new(PeerRequestKind::ScriptCache).request_version(1).timeout(PEER_TIMEOUT);
 
 /// Ends the scripts with these ids, also if they have yet to start. Without ids, it ends the peer's slow scripts, and
 /// the response has their ids.
-pub(crate) const LASTING_KILL: PeerCall<Repeated<u64>, Repeated<u64>> =
-    PeerCall::new(PeerRequestKind::LastingKill).needs(Feature::LastingKills).timeout(PEER_TIMEOUT);
+pub(crate) const SCRIPT_KILL: PeerCall<Repeated<u64>, Repeated<u64>> =
+    PeerCall::new(PeerRequestKind::ScriptKill).timeout(PEER_TIMEOUT);
 
 /// How long a command on the script cache waits for peers that do not answer.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -180,18 +173,14 @@ impl<'a> CommandsHandle<'a> {
         Box::pin(async move {
             let (runner, transport) = (&self.inner.replicas.script_runner, self.inner.ctx.transport());
             let mut ids = runner.kill_slow_scripts();
-            if !self.node.cluster_has(Feature::LastingKills) {
-                let responses: Vec<_> = transport.call_all(SCRIPT_KILL, &()).collect().await;
-                return if !ids.is_empty() || responses.contains(&Ok(true)) { Ok(()) } else { Err(NOT_BUSY) };
-            }
-            let responses: Vec<_> = transport.call_all(LASTING_KILL, &Repeated(Vec::new())).collect().await;
+            let responses: Vec<_> = transport.call_all(SCRIPT_KILL, &Repeated(Vec::new())).collect().await;
             ids.extend(responses.into_iter().flatten().flat_map(|killed| killed.0));
             if ids.is_empty() {
                 return Err(NOT_BUSY);
             }
             // A script's leader may fail before it has answered, and any node may be the next.
             runner.kill_scripts(&ids);
-            transport.call_all(LASTING_KILL, &Repeated(ids)).count().await;
+            transport.call_all(SCRIPT_KILL, &Repeated(ids)).count().await;
             Ok(())
         })
     }

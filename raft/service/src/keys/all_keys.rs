@@ -1,13 +1,11 @@
 //! Requests about all keys of a database or prefix: deleting or swapping them, counting them and picking one.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom;
 use steadfast_codec::types::{Database, ShardId};
-use steadfast_codec::{Encode, Feature, SlotSet, limits};
+use steadfast_codec::{Encode, SlotSet, limits};
 use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
@@ -35,14 +33,6 @@ use crate::node_groups::CoveredShard;
 /// How often a key is drawn from a shard that has the slots of several groups, before its first fitting key is taken.
 const DRAWS_MAX: usize = 16;
 
-/// How far a deletion by prefix has come.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DeletePrefixResult {
-    pub deleted: u64,
-    /// Whether no shard has a key with the prefix left. If one has, repeating the request continues the deletion.
-    pub complete: bool,
-}
-
 /// Why a deletion by prefix failed, and whether some keys may be gone nevertheless.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeletePrefixError {
@@ -65,13 +55,7 @@ enum Destination {
 impl<'a> KeysHandle<'a> {
     /// Waits until the shards that a flush or a swap needs can serve, or fails as a read of one of them does.
     pub fn wait_for_covered_shards(self, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
-        Box::pin(async move {
-            // Older nodes answer no probe.
-            if !self.node.cluster_has(Feature::CrossShardRequests) {
-                return Ok(());
-            }
-            retry_misplaced!(self.node, self.probe_covered_shards(deadline).await)
-        })
+        Box::pin(async move { retry_misplaced!(self.node, self.probe_covered_shards(deadline).await) })
     }
 
     async fn probe_covered_shards(self, deadline: Instant) -> Result<(), RequestError> {
@@ -84,21 +68,17 @@ impl<'a> KeysHandle<'a> {
         try_join_all(shards.iter().map(|shard| self.inner.router.probe_shard(*shard, deadline))).await.map(drop)
     }
 
-    /// Deletes the keys with `prefix` in `db`, or in all databases if `db` is `None`, in one commit. While a node still
-    /// runs 0.2, commits follow each other until no key is left or the deadline is near.
+    /// Deletes the keys with `prefix` in `db`, or in all databases if `db` is `None`, and returns their number. That is
+    /// one commit, except for a client that sees only some shards, or reaches only their leaders.
     pub fn delete_prefix(
         self,
         db: Option<Database>,
         prefix: &'a Bytes,
         deadline: Instant,
-    ) -> BoxFuture<'a, Result<DeletePrefixResult, DeletePrefixError>> {
+    ) -> BoxFuture<'a, Result<u64, DeletePrefixError>> {
         Box::pin(async move {
             let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
-            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(refuse)?;
-            self.node
-                .check_db_supported(db.unwrap_or_default(), deadline)
-                .await
-                .map_err(DeletePrefixError::NotApplied)?;
+            self.inner.router.wait_for_supported_release(deadline).await.map_err(DeletePrefixError::NotApplied)?;
             let delete = || async {
                 let destinations = self.destinations_for(&self.node.covered_slots()).map_err(refuse)?;
                 self.delete_prefix_in(destinations, db, prefix, deadline).await
@@ -113,24 +93,18 @@ impl<'a> KeysHandle<'a> {
         db: Option<Database>,
         prefix: &Bytes,
         deadline: Instant,
-    ) -> Result<DeletePrefixResult, DeletePrefixError> {
-        let mut sum = DeletePrefixResult { deleted: 0, complete: true };
+    ) -> Result<u64, DeletePrefixError> {
+        let mut sum = 0;
         // A step that deletes no key may still revoke miss leases.
         let mut has_applied = false;
-        // In passes, so that a shard that is being written to does not keep the others from their turn.
         while !destinations.is_empty() {
-            // Report partial progress rather than a timeout.
-            if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
-                return Ok(DeletePrefixResult { complete: false, ..sum });
-            }
             let step = async |at: Destination| (self.delete_prefix_step(&at, db, prefix, deadline).await, at);
             let (mut failed, mut misplaced) = (None, Vec::new());
             for (step, destination) in join_all(std::mem::take(&mut destinations).into_iter().map(step)).await {
                 match (step, destination) {
-                    (Ok((deleted, more)), destination) => {
+                    (Ok(deleted), _) => {
                         has_applied = true;
-                        sum.deleted += deleted;
-                        destinations.extend(more.then_some(destination));
+                        sum += deleted;
                     }
                     (Err(RequestError::NotApplied(_)), Destination::Shard(part)) if self.is_placed_anew(&part) => {
                         misplaced.extend_from_slice(part.slots.ranges());
@@ -176,12 +150,8 @@ impl<'a> KeysHandle<'a> {
     }
 
     pub(super) fn prefix_deletion_calls(self, db: Option<Database>, prefix: &Bytes) -> Vec<RedisCall> {
-        let args = if self.node.cluster_has(Feature::InstantPrefixDeletion) {
-            vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()]
-        } else {
-            vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
-        };
-        let dbs = self.node.databases().filter(|it| db.is_none_or(|db| db == *it));
+        let args = vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()];
+        let dbs = Database::all().filter(|it| db.is_none_or(|db| db == *it));
         dbs.map(|db| RedisCall::of(&DELPREFIX, db, args.clone())).collect()
     }
 
@@ -191,27 +161,25 @@ impl<'a> KeysHandle<'a> {
         db: Option<Database>,
         prefix: &Bytes,
         deadline: Instant,
-    ) -> Result<(u64, bool), RequestError> {
-        self.node
-            .databases()
+    ) -> Result<u64, RequestError> {
+        Database::all()
             .filter(|it| db.is_none_or(|db| db == *it))
             .try_for_each(|db| self.authorize_delete_prefix(db, prefix))?;
         let mut calls = self.prefix_deletion_calls(db, prefix);
         if let Destination::Shard(CoveredShard { slots, is_whole: false, .. }) = destination {
             calls.iter_mut().for_each(|call| drop(call.args.splice(2.., ["SLOTS".into(), slots.to_bytes()])));
         }
-        let (mut sum, mut has_more) = (0, false);
+        let mut sum = 0;
         for output in self.delete_once(destination, calls, deadline).await? {
             let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };
             for of_shard in list.chunks(2) {
-                let [RedisReply::Integer(deleted), RedisReply::Integer(more)] = *of_shard else {
+                let [RedisReply::Integer(deleted), RedisReply::Integer(_has_more)] = *of_shard else {
                     unreachable!("each shard answers with two numbers")
                 };
                 sum += u64::try_from(deleted).unwrap_or(0);
-                has_more |= more != 0;
             }
         }
-        Ok((sum, has_more))
+        Ok(sum)
     }
 
     /// Gives each of two databases the keys of the other, at one instant.
@@ -221,10 +189,9 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<RedisReply, RequestError>> {
         Box::pin(async move {
-            self.node.require(Feature::Databases, deadline).await?;
             dbs.iter().try_for_each(|db| self.authorize_all_keys(*db, &SWAPDB))?;
             let call = RedisCall::of(&SWAPDB, Database::ZERO, dbs.iter().map(|db| db.to_string().into()).collect());
-            self.node.commands().check_calls_supported([&call].into_iter())?;
+            self.inner.router.wait_for_supported_release(deadline).await?;
             let bytes_in = |shard: &Shard| shard.read_applied_state().state.keyspace().bytes_of(dbs);
             if !MemoryHeadroom(self.inner.ctx.io.memory)
                 .has_room_or_asks(self.node.local_data_shards().iter().map(bytes_in).sum())
@@ -233,11 +200,10 @@ impl<'a> KeysHandle<'a> {
                 return Err(RequestError::NotApplied(RequestRefusal::TooLarge { why }));
             }
             let swap = || async {
-                let destinations = self.destinations_for(&SlotSet::all()).map_err(RequestError::NotApplied)?;
-                let [destination] = &destinations[..] else {
-                    return Err(RequestError::NotApplied(RequestRefusal::OldRelease));
-                };
-                Ok(self.run_at(destination, vec![call.clone()], deadline).await?.swap_remove(0))
+                let mut shards = self.node.shards_covering(&SlotSet::all()).map_err(RequestError::NotApplied)?;
+                let only_shard = shards.pop().filter(|_| shards.is_empty());
+                let destination = only_shard.map_or(Destination::AllShards, Destination::Shard);
+                Ok(self.run_at(&destination, vec![call.clone()], deadline).await?.swap_remove(0))
             };
             retry_misplaced!(self.node, swap().await, after = RequestError::NotApplied(_))
         })
@@ -246,8 +212,7 @@ impl<'a> KeysHandle<'a> {
     /// Counts the keys of a database.
     pub fn count_keys(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<u64, RequestError>> {
         Box::pin(async move {
-            self.node.check_db_supported(db, deadline).await?;
-            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.inner.router.wait_for_supported_release(deadline).await?;
             self.authorize_all_keys(db, &DBSIZE)?;
             let count_all = || async {
                 let destinations =
@@ -287,8 +252,7 @@ impl<'a> KeysHandle<'a> {
 
     pub fn random_key(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<Option<Bytes>, RequestError>> {
         Box::pin(async move {
-            self.node.check_db_supported(db, deadline).await?;
-            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+            self.inner.router.wait_for_supported_release(deadline).await?;
             self.authorize_all_keys(db, &RANDOMKEY)?;
             retry_misplaced!(self.node, self.draw_key(db, deadline).await)
         })
@@ -361,14 +325,14 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> Result<Vec<RedisReply>, RequestError> {
         let has_key = self.node.modifiers.as_ref().is_some_and(|it| it.idempotency_key.is_some());
-        if !has_key || !self.node.cluster_has(Feature::WriteModifiers) {
+        if !has_key {
             return self.run_at(destination, calls, deadline).await;
         }
         // Programs send one key with all requests of a job, so each prefix gets a record of its own.
         let item = xxh3_64(&(calls[0].db.number(), &calls[0].args[0]).to_bytes()) >> 32 | 1 << 31;
         let node = self.node.for_batch_item(usize::try_from(item).expect("it has 32 bits"));
         let mut request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
-        Box::pin(node.add_modifiers(&mut request, deadline)).await?;
+        node.add_modifiers(&mut request)?;
         self.send_to(destination, request, deadline).await
     }
 

@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Database, Key, Revision};
-use steadfast_codec::{Feature, SlotSet, limits};
+use steadfast_codec::{SlotSet, limits};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::read::ReadRequest;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -31,8 +31,7 @@ impl<'a> KeysHandle<'a> {
             }
 
             // Reads get the same checks as writes, but bypass the log.
-            self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-            self.node.commands().check_calls_supported(calls.iter())?;
+            self.inner.router.wait_for_supported_release(deadline).await?;
             self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
             let awaits = |flushed: &SlotSet| calls.iter().any(|call| call_awaits_flush(call, flushed));
             self.wait_for_due_flush_to_read(&awaits, consistency, deadline).await?;
@@ -59,7 +58,6 @@ impl<'a> KeysHandle<'a> {
                     check(&CommandPermission::SET).or_else(|_| check(&CommandPermission::DEL))
                 })
             })?;
-            self.node.require(Feature::PatchLoads, deadline).await?;
             let node = self.node.with_full_rights();
             let mut calls = Vec::from_iter(keys.iter().map(RedisCall::bytes_of_key));
             let mut sizes = Vec::with_capacity(keys.len());

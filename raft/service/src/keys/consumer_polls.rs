@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use steadfast_codec::types::Database;
-use steadfast_codec::{Feature, LIST32, layout, limits};
+use steadfast_codec::{LIST32, layout, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::elapsed_ms;
@@ -29,7 +29,7 @@ const CONSUMERS_MIN: usize = 1 << 15;
 
 /// The request is the hash of a group.
 pub(crate) const CONSUMER_POLLS: PeerCall<u64, PollAges> =
-    PeerCall::new(PeerRequestKind::ConsumerPolls).needs(Feature::ConsumerPolls).timeout(Duration::from_millis(500));
+    PeerCall::new(PeerRequestKind::ConsumerPolls).timeout(Duration::from_millis(500));
 
 /// The hashes of consumers' names, each with the milliseconds since one of its reads.
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
 use steadfast_codec::types::{Revision, ShardId};
-use steadfast_codec::{Encode, Feature, limits};
+use steadfast_codec::{Encode, limits};
 use steadfast_raft::node::api::{
     ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
@@ -58,7 +58,6 @@ impl<'a> KeysHandle<'a> {
         request: &WriteRequest,
         deadline: Instant,
     ) -> Result<ShardResponse<WriteResult>, RequestError> {
-        self.node.require(Feature::CrossShardRequests, deadline).await?;
         if request.modifiers().restore_attempt.is_some()
             && self.inner.ctx.with_cluster_map(|map| map.restore_cordon().is_restoring())
             && let Some(shard) = request.slot().and_then(self.node.commands().slot_to_shard_fn())
@@ -85,7 +84,6 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Option<ShardResponse<Vec<RedisReply>>>, RequestError>> {
         Box::pin(async move {
-            self.node.require(Feature::CrossShardRequests, deadline).await?;
             let owner_of = owners(self.inner.ctx.routing_table());
             let first_shard = calls[0].only_shard(&owner_of);
             let on_first_shard =

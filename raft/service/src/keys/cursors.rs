@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Database, ShardId};
-use steadfast_codec::{Feature, KeyNameCodec, OptionalValueCodec, SlotSet, layout, limits};
+use steadfast_codec::{KeyNameCodec, OptionalValueCodec, SlotSet, layout, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::api::{ListedKey, RequestError};
@@ -31,10 +31,8 @@ use steadfast_state::commands::key::cursors::ScanCursorCodec;
 use super::KeysHandle;
 use super::walk::KeyWalk;
 
-pub(crate) const CURSOR_LOOKUP: PeerCall<u64, ResumeKey> = PeerCall::new(PeerRequestKind::CursorLookup)
-    .needs(Feature::SharedCursors)
-    .request_version(1)
-    .timeout(Duration::from_secs(1));
+pub(crate) const CURSOR_LOOKUP: PeerCall<u64, ResumeKey> =
+    PeerCall::new(PeerRequestKind::CursorLookup).request_version(1).timeout(Duration::from_secs(1));
 
 /// The key that a `SCAN` cursor stands for, if the node that was asked has the cursor in its cache.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::types::{Database, LogTime, ShardId, Slot};
-use steadfast_codec::{Encode, Feature, SlotSet, limits};
+use steadfast_codec::{Encode, SlotSet, limits};
 use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
@@ -49,7 +49,6 @@ impl<'a> KeysHandle<'a> {
     pub fn schedule_flush(self, time: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
             self.authorize_delete_prefix(Database::ZERO, b"")?;
-            self.node.require(Feature::ScheduledFlush, deadline).await?;
             self.wait_for_due_flush(&|_| true, deadline).await?;
             self.inner.router.change_map(MetaCommand::ScheduleFlush(time), deadline).await.map(drop)
         })
@@ -59,9 +58,8 @@ impl<'a> KeysHandle<'a> {
     pub fn scheduled_flush(self, deadline: Instant) -> BoxFuture<'a, Result<Option<LogTime>, RequestError>> {
         Box::pin(async move {
             let started = Instant::now();
-            if self.node.cluster_has(Feature::ScheduledFlush)
-                && self.inner.router.wait_for_newest_map(deadline).await.is_err()
-            {
+            self.inner.router.wait_for_supported_release(deadline).await?;
+            if self.inner.router.wait_for_newest_map(deadline).await.is_err() {
                 let refusal = RequestRefusal::NoLeader { shard: ShardId::META, waited_ms: elapsed_ms(started) };
                 return Err(RequestError::NotApplied(refusal));
             }
@@ -115,10 +113,9 @@ impl<'a> KeysHandle<'a> {
 
     /// Runs the flush in all shards at once, or else in each once it is available. Returns whether it did the former.
     async fn try_flush(self, meta: &Shard, time: LogTime) -> bool {
-        let may_divide = self.node.cluster_has(Feature::PartialFlushes);
-        let whole = FlushAttempt { time, slots: SlotSet::all(), waits_for_shards: !may_divide };
+        let whole = FlushAttempt { time, slots: SlotSet::all(), waits_for_shards: false };
         let has_run = self.attempt_flush(meta, &whole).await;
-        if !has_run && may_divide {
+        if !has_run {
             let mut parts = Vec::new();
             for slots in self.inner.ctx.with_cluster_map(unflushed_slots_by_shard) {
                 parts.push(self.flush_part(meta, FlushAttempt { time, slots, waits_for_shards: true }));

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use steadfast_codec::Feature;
 use steadfast_io::transport::call::{PeerCall, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -15,7 +14,7 @@ use super::KeysHandle;
 
 /// The request has the hashes of keys, and the response the milliseconds for which each has been idle at the receiver.
 pub(crate) const IDLE_TIMES: PeerCall<Repeated<u32>, Repeated<u64>> =
-    PeerCall::new(PeerRequestKind::IdleTimes).needs(Feature::IdleTimesOfNodes).timeout(Duration::from_millis(500));
+    PeerCall::new(PeerRequestKind::IdleTimes).timeout(Duration::from_millis(500));
 
 impl KeysHandle<'_> {
     /// Puts the idle times into the replies of `OBJECT IDLETIME`, where the state machine has left 0.

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
 use steadfast_codec::types::{Database, ShardId, Slot};
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::replica::read::paged::PagedQuery;
 use steadfast_raft::replica::write::headroom::MemoryHeadroom;
@@ -131,7 +131,7 @@ impl<'a> KeysHandle<'a> {
     /// Returns the limit on the replies of a request with an idempotency key, if the records have less room than a
     /// large reply may take.
     pub(super) fn recorded_reply_bytes_max(self, request: &WriteRequest) -> Option<usize> {
-        let key = request.modifiers().idempotency.filter(|_| self.node.cluster_has(Feature::WholeRecords))?;
+        let key = request.modifiers().idempotency?;
         let bytes_max = usize::try_from(key.table_bytes_max).ok()?.max(limits::REPLY_BYTES_MAX);
         (bytes_max < limits::LARGE_REPLY_BYTES_MAX).then_some(bytes_max)
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rand::RngExt as _;
 use steadfast_codec::types::{Database, Key, LeaderTerm, Revision, TtlMs, Value};
-use steadfast_codec::{Encode, Feature, SlotSet, limits};
+use steadfast_codec::{Encode, SlotSet, limits};
 use steadfast_raft::node::api::{
     FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
@@ -20,7 +20,7 @@ use steadfast_state::entry::call::{RedisReply, ScriptPublishedMessage};
 use steadfast_state::entry::codec::untyped;
 use steadfast_state::entry::modifiers::{IdempotencyError, RequestModifiers};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
-use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, Predicate, WriteRequest};
+use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
@@ -101,9 +101,6 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
         self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
-        if key.is_extended() {
-            self.node.require(Feature::ExtendedKeys, deadline).await?;
-        }
         let awaits = |flushed: &SlotSet| key.db() == Database::ZERO && !flushed.has_key(key.as_bytes());
         self.wait_for_due_flush_to_read(&awaits, consistency, deadline).await?;
         self.inner.router.send(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline).await
@@ -131,19 +128,14 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ShardResponse<WriteResult>, RequestError>> {
         runtime::box_in_place(|| async move {
-            // During an upgrade, log nothing that a replica of the older release could not apply.
-            if request.batch_options().is_some() {
-                self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
-                self.node.commands().check_calls_supported(request.calls())?;
+            // A client of HTTP needs its time to try another node, if this one belongs to no cluster.
+            if request.batch_options().is_some()
+                || request.is_transaction_across_slots() && self.node.cluster_id().is_some()
+            {
+                self.inner.router.wait_for_supported_release(deadline).await?;
             }
             if self.node.modifiers.is_some() || request.modifiers.is_some() {
-                Box::pin(self.node.add_modifiers(request, deadline)).await?;
-            }
-            if request.has_extended_key() {
-                self.node.require(Feature::ExtendedKeys, deadline).await?;
-            }
-            if request.is_transaction_across_slots() {
-                self.node.require(Feature::CrossShardRequests, deadline).await?;
+                self.node.add_modifiers(request)?;
             }
 
             // Check the user's rights. A script's calls are known only when it runs, so it takes the rights along.
@@ -197,39 +189,24 @@ impl<'a> KeysHandle<'a> {
     /// Sets the rules by which a batch runs. Other requests stay as they are.
     fn fill_batch_options(self, request: &mut WriteRequest, script_rights: Option<UserRights>) {
         // Also on one shard, which may be split before the script runs.
-        let may_cross_shards = request.has_scripts()
-            && self.node.cluster_has(Feature::CrossShardRequests)
-            && self.node.commands().may_use_all_shards();
+        let may_cross_shards = request.has_scripts() && self.node.commands().may_use_all_shards();
         let may_see_groups = request.has_scripts() && !self.node.sees_all_keys();
         let group_slots = may_see_groups.then(|| self.node.covered_slots()).filter(|slots| !slots.is_all());
         let (reports_reads, reported_calls) = (self.asks_for_script_reads(request), self.wanted_script_calls(request));
-        let may_mark_pipeline = request.has_scripts() && self.node.cluster_has(Feature::MarkedPipelines);
+        let has_scripts = request.has_scripts();
         let Atomicity::Batch(options) = &mut request.mode else { return };
         *options = BatchExecutionContext {
             is_transaction: options.is_transaction,
-            is_pipeline: options.is_pipeline && may_mark_pipeline,
+            is_pipeline: options.is_pipeline && has_scripts,
             other_clients: options.other_clients,
             script_rights: script_rights.map(Box::new),
             group_slots: group_slots.map(Arc::new),
             may_cross_shards,
             reports_reads,
             reported_calls,
-            item_bytes_min: if self.node.cluster_has(Feature::WeighedReplyItems) {
-                limits::REPLY_ITEM_BYTES
-            } else {
-                0
-            },
+            item_bytes_min: limits::REPLY_ITEM_BYTES,
             ..self.new_batch_context()
         };
-        // The log would not have these, and a leader must not run scripts by other rules than it logs.
-        if !options.release.has(Feature::AtomicLimits) {
-            options.is_transaction = false;
-            for condition in &mut request.conditions {
-                if let Predicate::Unchanged { since, .. } = &mut condition.predicate {
-                    *since = None;
-                }
-            }
-        }
     }
 
     /// Sends a request, and again if it was [undone](WriteResult::Undone) for a reason that another attempt removes.
@@ -289,7 +266,6 @@ impl<'a> KeysHandle<'a> {
                 || Mutant::ErrorTextRerunsWrite.is_enabled() && mutant_reads_as_too_large(request, &response.body))
                 && large_reply == LargeReply::Allowed
                 && large_reply_turn.is_none()
-                && self.node.cluster_has(Feature::LargeReplies)
             {
                 deadline = deadline.max(Instant::now() + SECOND_ATTEMPT_TIME_MIN);
                 large_reply_turn = Some(Box::pin(self.allow_large_reply(request, deadline)).await?);
@@ -328,11 +304,9 @@ impl<'a> KeysHandle<'a> {
     }
 
     pub(crate) fn new_batch_context(self) -> BatchExecutionContext {
-        let release = self.node.cluster_release();
-        let value_bytes_max =
-            if release.has(Feature::LargeRequests) { self.node.tuning().request_limits.value_bytes_max } else { 0 };
+        let value_bytes_max = self.node.tuning().request_limits.value_bytes_max;
         BatchExecutionContext {
-            release,
+            release: self.node.cluster_release(),
             value_bytes_max: u32::try_from(value_bytes_max).expect("the setting is bounded"),
             output_bytes_max: u32::try_from(limits::REPLY_BYTES_MAX).expect("a few MiB"),
             // Long entries are applied in the background, so only memory refuses a write.

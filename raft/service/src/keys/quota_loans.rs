@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use steadfast_codec::Encode;
 use steadfast_codec::types::{Key, ShardId};
-use steadfast_codec::{Encode, Feature};
 use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal, ShardResponse};
 use steadfast_raft::routing::quotas::requests::{QuotaLoan, QuotaLoanRequest, QuotaNeedsRequest};
 use steadfast_state::entry::call::RedisCall;
@@ -62,8 +62,7 @@ impl<'a> KeysHandle<'a> {
             // A script may write keys that it does not declare.
             let may_write_anywhere = || request.calls().any(|call| call.is_write() && call.as_script().is_some());
             has_lending_namespace(map)
-                && (request.all_commands().any(|command| may_borrow_for_command(map, command))
-                    || map.release().has(Feature::QuotaNeeds) && may_write_anywhere())
+                && (request.all_commands().any(|command| may_borrow_for_command(map, command)) || may_write_anywhere())
                 || request.modifiers().owner.is_some() && lends_to_ephemeral_keys(map)
         })
     }
@@ -166,7 +165,7 @@ fn make_undoable(batch: &mut WriteRequest) {
     let has_scripts = batch.has_scripts();
     let options = batch.batch_options_mut().expect("it is a batch");
     options.is_transaction = true;
-    options.is_pipeline |= !has_scripts && options.release.has(Feature::MarkedPipelines);
+    options.is_pipeline |= !has_scripts;
 }
 
 /// Returns the keys that a command may add to, each with its part of the command's bytes.
@@ -216,7 +215,7 @@ fn may_borrow_for_call(map: &ClusterMap, call: &RedisCall) -> bool {
 
 /// Whether a write of `key` may get a loan. Under a `volatile-*` policy, one that pins nothing gets none.
 fn lends_to(map: &ClusterMap, key: &Key, pins_nothing: impl FnOnce(&NamespaceConfig) -> bool) -> bool {
-    namespace_of(map, key).is_some_and(|it| it.lends() || lends_to_keys_without_ttl(map, it) && !pins_nothing(it))
+    namespace_of(map, key).is_some_and(|it| it.lends() || it.lends_to_keys_without_ttl() && !pins_nothing(it))
 }
 
 /// Whether a call is sure to leave no key without a TTL. Only the usual writes of a cache are known.
@@ -233,21 +232,16 @@ fn pins_nothing(call: &RedisCall, namespace: &NamespaceConfig) -> bool {
 }
 
 fn has_lending_namespace(map: &ClusterMap) -> bool {
-    map.namespaces().list().iter().any(|it| it.lends() || lends_to_keys_without_ttl(map, it))
-        && has_loans(map, Feature::QuotaLoans)
-}
-
-fn lends_to_keys_without_ttl(map: &ClusterMap, namespace: &NamespaceConfig) -> bool {
-    namespace.lends_to_keys_without_ttl() && map.release().has(Feature::PinnedShares)
+    map.namespaces().list().iter().any(|it| it.lends() || it.lends_to_keys_without_ttl()) && has_several_shards(map)
 }
 
 fn lends_to_ephemeral_keys(map: &ClusterMap) -> bool {
-    map.namespaces().list().iter().any(NamespaceConfig::divides_pinned_keys) && has_loans(map, Feature::PinnedShares)
+    map.namespaces().list().iter().any(NamespaceConfig::divides_pinned_keys) && has_several_shards(map)
 }
 
-fn has_loans(map: &ClusterMap, feature: Feature) -> bool {
+fn has_several_shards(map: &ClusterMap) -> bool {
     // One of the shards is shard 0.
-    2 < map.shards().len() && map.release().has(feature)
+    2 < map.shards().len()
 }
 
 fn namespace_of<'a>(map: &'a ClusterMap, key: &Key) -> Option<&'a NamespaceConfig> {

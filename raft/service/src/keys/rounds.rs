@@ -25,8 +25,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, poll_immediate};
 use parking_lot::Mutex;
+use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal, UnknownOutcomeCause};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
@@ -230,7 +230,7 @@ impl<'a> KeysHandle<'a> {
     fn open_round(self, kind: RoundKind, deadline: Instant) -> Option<Arc<SharedRound>> {
         let replica = self.inner.replicas.get(kind.shard).filter(Shard::is_leader)?;
         // A sole voter's reads wait for nothing.
-        if !self.node.cluster_has(Feature::SharedRounds) || !kind.is_write && replica.is_sole_voter() {
+        if !kind.is_write && replica.is_sole_voter() {
             return None;
         }
         let ticket = if kind.is_write { None } else { Some(kind.take_ticket(&replica)?) };

@@ -58,7 +58,7 @@ impl<'a> KeysHandle<'a> {
     /// Whether the caller may read what all keys with `prefix` hold, in `db` or else in all databases.
     pub fn may_read_all(self, db: Option<Database>, prefix: &[u8]) -> bool {
         let Ok(Some(rights)) = self.node.caller_rights_if_restricted() else { return true };
-        self.node.databases().filter(|it| db.is_none_or(|db| db == *it)).all(|db| {
+        Database::all().filter(|it| db.is_none_or(|db| db == *it)).all(|db| {
             rights
                 .in_db(db)
                 .permitted_subprefixes(&CommandPermission::DUMP, prefix)
@@ -70,7 +70,7 @@ impl<'a> KeysHandle<'a> {
     pub fn next_readable_db(self, db: Database, prefix: &[u8]) -> Option<Database> {
         // A revoked login is refused by the read that follows.
         let rights = self.node.caller_rights_if_restricted().ok().flatten();
-        self.node.databases().filter(|next| db < *next).find(|next| {
+        Database::all().filter(|next| db < *next).find(|next| {
             rights
                 .as_ref()
                 .is_none_or(|it| it.in_db(*next).permitted_subprefixes(&CommandPermission::DUMP, prefix).is_ok())
@@ -100,7 +100,6 @@ impl<'a> KeysHandle<'a> {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<ShardScanPage>, RequestError> {
-        self.node.check_db_supported(scan.db, deadline).await?;
         let request = ShardKeyScanRequest { shard, scan, consistency };
         self.inner.router.send(&request, self.node.forwarding, deadline).await
     }

@@ -3,7 +3,6 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use steadfast_codec::Feature;
 use steadfast_state::entry::call::{RedisReply, ReportedCalls, ScriptCall, ScriptCallReport};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
@@ -31,8 +30,7 @@ impl Node {
 
 impl KeysHandle<'_> {
     pub(super) fn wanted_script_calls(self, request: &WriteRequest) -> ReportedCalls {
-        let is_possible = || request.has_scripts() && self.node.cluster_has(Feature::ScriptCalls);
-        self.node.script_calls.as_ref().filter(|_| is_possible()).map(|it| it.wanted()).unwrap_or_default()
+        self.node.script_calls.as_ref().filter(|_| request.has_scripts()).map(|it| it.wanted()).unwrap_or_default()
     }
 
     /// Reports the commands that a request's scripts have run, and removes them from the replies.

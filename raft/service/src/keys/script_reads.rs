@@ -3,7 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use steadfast_codec::Feature;
 use steadfast_state::entry::call::{RedisCall, RedisReply, ScriptKeyUse};
 use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
@@ -40,10 +39,7 @@ impl KeysHandle<'_> {
     /// Whether the leader is to report the reads of a request's scripts. Not with an idempotency key: the reply is
     /// recorded, and a repeat would report reads that are long out of date.
     pub(super) fn asks_for_script_reads(self, request: &WriteRequest) -> bool {
-        self.node.script_reads.is_some()
-            && request.has_scripts()
-            && request.modifiers.is_none()
-            && self.node.cluster_has(Feature::ScriptReads)
+        self.node.script_reads.is_some() && request.has_scripts() && request.modifiers.is_none()
     }
 
     /// Reports the keys that a request's scripts have read, and removes those keys from the replies.

@@ -111,12 +111,11 @@ impl<'a> KeysHandle<'a> {
             Predicate::Absent | Predicate::Present | Predicate::RevisionIs(_) | Predicate::Unchanged { .. } => None,
         });
         let longest = stored.chain(compared).map(|value| value.as_bytes().len()).max().unwrap_or(0);
-        let hint = self.node.commands().request_limits_hint();
         if value_bytes_max < longest {
-            return Err(format!("{}{hint}", ValueTooLong { bytes: longest, bytes_max: value_bytes_max }));
+            return Err(ValueTooLong { bytes: longest, bytes_max: value_bytes_max }.to_string());
         }
         if request_bytes_max + limits::COMMAND_HEADER_BYTES_MAX < bytes {
-            return Err(format!("the request has {bytes} bytes, and request_bytes_max is {request_bytes_max}{hint}"));
+            return Err(format!("the request has {bytes} bytes, and request_bytes_max is {request_bytes_max}"));
         }
         Ok(())
     }

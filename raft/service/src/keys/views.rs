@@ -34,7 +34,7 @@ use rand::RngExt as _;
 use steadfast_backup::checkpoint::shows_partial_copy;
 use steadfast_backup::format::{BackedUpShard, FileMark};
 use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, Revision, ShardId, Slot, TtlMs};
-use steadfast_codec::{Decode, Encode, Feature, LIST32, layout, limits};
+use steadfast_codec::{Decode, Encode, LIST32, layout, limits};
 use steadfast_io::transport::call::{PeerCall, PeerCallError, RawBody, Repeated};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use steadfast_io::transport::link::PeerResponseError;
@@ -62,8 +62,7 @@ use crate::misplaced::retry_misplaced;
 
 /// Opens, reads or closes a view at a peer: a frozen copy of data that is read in pages. The type of the response
 /// depends on the request.
-pub(crate) const VIEW: PeerCall<ViewRequest, RawBody> =
-    PeerCall::new(PeerRequestKind::View).needs(Feature::LargeReplies).request_version(1);
+pub(crate) const VIEW: PeerCall<ViewRequest, RawBody> = PeerCall::new(PeerRequestKind::View).request_version(1);
 
 const VIEWS_MAX: usize = 256;
 /// The frozen copies of collections that a node keeps for paged reads may take 1/N of `memory_max`. A single one may be
@@ -92,9 +91,6 @@ const BUILT_BYTES_RANGE: (u64, u64) = (32 << 20, 1 << 30);
 pub enum PagedReadError {
     #[error(transparent)]
     Denied(#[from] AccessDenied),
-    /// No replica opened the view, and the cluster has nodes of a release without views.
-    #[error("views need release {} on a node with a replica of the key", Feature::LargeReplies.release())]
-    OldRelease,
     /// The replicas have too many views, until some of those close.
     #[error("too many large values are being read")]
     Overloaded,
@@ -107,9 +103,6 @@ impl From<PagedReadError> for Failure {
     fn from(error: PagedReadError) -> Self {
         let kind = match error {
             PagedReadError::Denied(_) => FailureKind::NoPermission,
-            PagedReadError::OldRelease => {
-                return Self::limit_exceeded(format!("the answer would be too large: {error}; finish the upgrade"));
-            }
             PagedReadError::Overloaded | PagedReadError::Unavailable(_) => FailureKind::TryAgain,
         };
         Self::new(kind, error.to_string())
@@ -378,7 +371,7 @@ impl<'a> KeysHandle<'a> {
         Err(PagedReadError::Unavailable(error))
     }
 
-    /// Has all nodes keep the marks of streams for longer. The cluster must have [`Feature::Jobs`].
+    /// Has all nodes keep the marks of streams for longer.
     pub(crate) fn renew_marks(self) {
         self.inner.replicas.marks.renew();
         // A stream reports often, so no answer is needed.
@@ -416,9 +409,6 @@ impl<'a> KeysHandle<'a> {
                     Err(refused) => error.merge(refused),
                 }
             }
-            if !self.node.cluster_has(Feature::LargeReplies) && error != PagedReadError::Overloaded {
-                return Err(PagedReadError::OldRelease);
-            }
             if deadline <= Instant::now() || self.inner.ctx.with_cluster_map(|map| map.is_past_shard(shard)) {
                 return Err(error);
             }
@@ -435,7 +425,7 @@ impl<'a> KeysHandle<'a> {
         let (ctx, table) = (&self.inner.ctx, self.inner.ctx.routing_table());
         let Some(record) = table.shard_record(shard) else { return Vec::new() };
         let mut nodes = ctx.other_nodes(&table.cluster_map().current_and_pending_replicas(shard));
-        nodes.retain(|node| ctx.transport().peer(*node).is_some_and(|peer| peer.serves(VIEW)));
+        nodes.retain(|node| ctx.transport().peer(*node).is_some());
         nodes.sort_by_key(|node| *node != current);
         let here = self.inner.replicas.get(shard).map(|_| ctx.node_id());
         here.into_iter().chain(nodes).map(|node| (node, record.group)).collect()

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ShardId, Slot};
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::waits::KeyWaitRegistration;
@@ -91,7 +91,6 @@ impl<'a> SessionsHandle<'a> {
         Box::pin(async move {
             let (lock, session) = (request.lock.clone(), request.session);
             let mut timer = LockTimer::new(wait, stop);
-            self.node.require(Feature::Sessions, Instant::now() + wait.timeout).await?;
             // A lock that is free is granted even if no more requests may wait here.
             let registration = self.register_lock_wait(&session_wakeup_key(session), wait);
             let may_wait = registration.is_ok() && (keeps_place || !wait.wait_max.is_zero());
@@ -124,7 +123,7 @@ impl<'a> SessionsHandle<'a> {
                 return Ok(ClaimState::Waiting { token });
             }
             if matches!(state, ClaimState::Waiting { .. }) && !keeps_place && timer.deadline <= Instant::now() {
-                let leave = leave_request(claim, ClaimStep::StopWaiting, self.node.cluster_has(Feature::CountedClaims));
+                let leave = SessionRequest::step(claim, ClaimStep::StopWaiting);
                 // If this fails, the session may still be granted the lock, and the client must not be told otherwise.
                 let left = self.send(leave, Instant::now() + wait.timeout).await;
                 state = left.map_or(state, |now| if now.token() == Some(token) { now } else { ClaimState::NotQueued });
@@ -142,23 +141,16 @@ impl<'a> SessionsHandle<'a> {
         stop: BoxFuture<'a, LockWaitAbort>,
     ) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
-            self.node.require(Feature::Sessions, deadline).await?;
             // Not by the operation, which also ends the wait of a `LOCK`.
             self.node.authorize(|rights| rights.check_implied(&ImpliedPermission::UNLOCK, lock.as_str().as_bytes()))?;
-            let is_named = token.is_some() || self.node.modifiers.is_some();
-            let is_harmless_if_late = is_named && self.node.cluster_has(Feature::CountedClaims);
+            let is_harmless_if_late = token.is_some() || self.node.modifiers.is_some();
             let release = async {
-                if let Some(token) = token {
-                    if self.node.cluster_has(Feature::CountedClaims) {
-                        let claim = ClaimId { lock, session, token };
-                        return self.send(SessionRequest::step(claim, ClaimStep::Release), deadline).await.map(drop);
-                    }
-                    let state = self.send(SessionRequest::inspect_claim(lock.clone(), session), deadline).await?;
-                    if state.token() != Some(token) {
-                        return Err(not_queued());
-                    }
-                }
-                self.send(SessionRequest::release(lock, session), deadline).await
+                let Some(token) = token else {
+                    return self.send(SessionRequest::release(lock, session), deadline).await;
+                };
+                self.send(SessionRequest::step(ClaimId { lock, session, token }, ClaimStep::Release), deadline)
+                    .await
+                    .map(drop)
             };
             let client_left = async {
                 if is_harmless_if_late || stop.await != LockWaitAbort::ClientLeft {
@@ -179,7 +171,6 @@ impl<'a> SessionsHandle<'a> {
     ) -> BoxFuture<'a, Result<LockInfo, RequestError>> {
         Box::pin(async move {
             let timer = LockTimer::new(wait, stop);
-            self.node.require(Feature::Sessions, Instant::now() + wait.timeout).await?;
             let registration = self.register_lock_wait(&lock_wakeup_key(&lock), wait);
             let mut waiter = LockHolderWaiter { node: self.node, lock, known, timer };
             match waiter.check(false).await? {
@@ -231,9 +222,7 @@ impl<'a> SessionsHandle<'a> {
     ) -> Result<ClaimState, RequestError> {
         let (node, (reply, replied)) = (self.node.clone(), oneshot::channel());
         runtime::spawn(async move {
-            // A claim that was joined under the rules of 0.3 has not counted this request.
-            let (lock, session, is_counted) =
-                (request.lock.clone(), request.session, node.cluster_has(Feature::CountedClaims));
+            let (lock, session) = (request.lock.clone(), request.session);
             let state =
                 node.sessions().send(SessionRequest::acquire(request, may_wait), Instant::now() + wait.timeout).await;
             let token = state.as_ref().ok().and_then(|state| state.token());
@@ -241,7 +230,7 @@ impl<'a> SessionsHandle<'a> {
             if let Some(token) = token
                 && kept.await.is_err()
             {
-                let abandon = leave_request(ClaimId { lock, session, token }, ClaimStep::Abandon, is_counted);
+                let abandon = SessionRequest::step(ClaimId { lock, session, token }, ClaimStep::Abandon);
                 // The caller may have lost its rights meanwhile.
                 Node::new(Arc::clone(&node.inner)).sessions().run_through_outages(abandon).await;
             }
@@ -259,12 +248,6 @@ impl<'a> SessionsHandle<'a> {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Returns the request that leaves a lock's queue. Release 0.3 knows no `ClaimStep`, and so never gives up a lock that
-/// was granted meanwhile.
-fn leave_request(claim: ClaimId, step: ClaimStep, has_steps: bool) -> SessionRequest<ClaimState> {
-    if has_steps { SessionRequest::step(claim, step) } else { SessionRequest::stop_waiting(claim.lock, claim.session) }
 }
 
 fn not_queued() -> RequestError {

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
 use steadfast_codec::types::{Slot, TtlMs};
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::replica::Shard;
 use steadfast_raft::routing::request::ShardDestination;
@@ -111,7 +111,6 @@ impl<'a> SessionsHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Vec<LockSummary>, RequestError>> {
         Box::pin(async move {
-            self.node.require(Feature::LockListing, deadline).await?;
             if limits::LOCK_NAME_BYTES_MAX < prefix.len() {
                 return Ok(Vec::new());
             }
@@ -128,10 +127,7 @@ impl<'a> SessionsHandle<'a> {
         value: String,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), RequestError>> {
-        Box::pin(async move {
-            self.node.require(Feature::LockValues, deadline).await?;
-            self.send(SessionRequest::set_value(grant, value), deadline).await
-        })
+        Box::pin(async move { self.send(SessionRequest::set_value(grant, value), deadline).await })
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::marker::PhantomData;
 
-use steadfast_codec::Feature;
 use steadfast_codec::types::TtlMs;
 use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::routing::sessions::SessionReply;
@@ -59,15 +58,9 @@ impl SessionRequest<ClaimState> {
         Self(SessionOperation::InspectClaim { lock, session }, PhantomData)
     }
 
-    /// Acts on one claim (a session's place in a lock's queue), and on no later claim of that session. Needs release
-    /// 0.4.
+    /// Acts on one claim (a session's place in a lock's queue), and on no later claim of that session.
     pub(super) fn step(claim: ClaimId, step: ClaimStep) -> Self {
         Self(SessionOperation::Claim { claim, step }, PhantomData)
-    }
-
-    /// Leaves whichever place the session has in the lock's queue, but never gives up a lock that it was granted.
-    pub(super) fn stop_waiting(lock: LockName, session: SessionId) -> Self {
-        Self(SessionOperation::StopWaiting { lock, session }, PhantomData)
     }
 }
 
@@ -87,20 +80,19 @@ impl SessionRequest<()> {
 }
 
 impl SessionsHandle<'_> {
-    /// Runs a request at the leader of the sessions' shard, on whichever node. A read is logged only while some node
-    /// runs release 0.3. No request waits for a delayed memcached `flush_all` that is due: sessions must be kept alive
+    /// Runs a request at the leader of the sessions' shard, on whichever node. A read is not logged.
+    /// No request waits for a delayed memcached `flush_all` that is due: sessions must be kept alive
     /// however long the flush takes.
     pub(super) async fn send<R: SessionReply>(
         self,
         SessionRequest(operation, _): SessionRequest<R>,
         deadline: Instant,
     ) -> Result<R, RequestError> {
-        self.node.require(Feature::Sessions, deadline).await?;
         let command = self.command(operation)?;
         let idempotency = self.node.session_idempotency(&command)?;
         self.node.authorize(|rights| rights.check_session_operation(&command.operation))?;
         let router = &self.inner.router;
-        match if self.node.cluster_has(Feature::SessionQueries) { SessionQuery::new(command) } else { Err(command) } {
+        match SessionQuery::new(command) {
             Ok(query) => Box::pin(router.read_sessions(query, deadline)).await,
             Err(command) => {
                 Box::pin(router.log_session_command(command, idempotency, ForwardingMode::Proxy, deadline)).await
@@ -119,7 +111,7 @@ impl SessionsHandle<'_> {
     }
 
     fn command(self, operation: SessionOperation) -> Result<SessionCommand, RequestError> {
-        let release = self.node.cluster_has(Feature::VersionedSessionCommands).then(|| self.node.cluster_release());
+        let release = Some(self.node.cluster_release());
         Ok(SessionCommand { release, restricted_to: self.node.restricted_user()?, operation })
     }
 }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, Key, LeaderTerm, NodeId, Slot};
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_raft::replica::Shard;
 use steadfast_raft::routing::request::ShardDestination;
@@ -82,14 +82,11 @@ impl SessionsHandle<'_> {
             let before = last_script_time.filter(|(of, _)| *of == group).map_or(Duration::ZERO, |(_, time)| time);
             let script_ms = u64::try_from(script_time.saturating_sub(before).as_millis()).unwrap_or(u64::MAX);
             let is_after_transfer = *self.inner.sessions_transfer_term.lock() == Some((group, term.number));
-            let check =
-                if self.node.cluster_has(Feature::TimedSessionChecks) && !Mutant::SplitRenewsSessions.is_enabled() {
-                    SessionOperation::ExpireAsOf(ExpiryCheck { term, is_after_transfer, sent_at, script_ms })
-                } else if is_after_transfer && self.node.cluster_has(Feature::SessionTransfers) {
-                    SessionOperation::ExpireAfterTransfer(term)
-                } else {
-                    SessionOperation::Expire(term)
-                };
+            let check = if Mutant::SplitRenewsSessions.is_enabled() {
+                SessionOperation::Expire(term)
+            } else {
+                SessionOperation::ExpireAsOf(ExpiryCheck { term, is_after_transfer, sent_at, script_ms })
+            };
             let request = ShardWriteRequest { shard: group.shard, request: WriteRequest::session(check.into()) };
             match self.inner.router.send(&request, ForwardingMode::Local, next_deadline()).await {
                 Ok(_) => last_script_time = Some((group, script_time)),
@@ -123,9 +120,7 @@ impl SessionsHandle<'_> {
         loop {
             let table = self.inner.next_table_as_leader().await;
             let started = Instant::now();
-            let may_prune =
-                self.node.cluster_has(Feature::EphemeralKeyPruning) && !Mutant::EphemeralKeysNotPruned.is_enabled();
-            if !may_prune || started < due_at && table.bytes() < due_bytes {
+            if Mutant::EphemeralKeysNotPruned.is_enabled() || started < due_at && table.bytes() < due_bytes {
                 due_bytes = due_bytes.min(table.bytes() + PRUNE_GROWTH_BYTES);
                 continue;
             }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
+use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
-use steadfast_codec::{Feature, limits};
 use steadfast_lua::library;
 use steadfast_raft::node::api::{
     ForwardingMode, NodeReport, ReadConsistency, RequestError, RequestRefusal, UnknownOutcomeCause,
@@ -126,13 +126,10 @@ impl<'a> SettingsHandle<'a> {
     /// Replaces users and roles by an edited copy. Returns `false` if they have changed since the copy was made.
     pub fn compare_and_set_users(
         self,
-        mut edited: UserDirectory,
+        edited: UserDirectory,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<bool, RequestError>> {
         Box::pin(async move {
-            if !self.node.cluster_has(Feature::UserIds) {
-                edited.users.values_mut().for_each(|user| user.id = None);
-            }
             let next = UserDirectory { version: edited.version + 1, ..edited };
             self.commit_meta_command_and_wait(MetaCommand::Users(Arc::new(next)), deadline).await
         })
@@ -191,7 +188,7 @@ impl<'a> SettingsHandle<'a> {
         command: MetaCommand,
         deadline: Instant,
     ) -> Result<bool, RequestError> {
-        self.inner.router.wait_for_redis_capable_release(deadline).await.map_err(RequestError::NotApplied)?;
+        self.inner.router.wait_for_supported_release(deadline).await?;
         let restore_attempt = self.node.modifiers.as_ref().and_then(|it| it.restore_attempt);
         let following = if restore_attempt.is_none() && command.is_setting() {
             Box::pin(self.cordon_open_to_settings(deadline)).await?
@@ -232,15 +229,12 @@ impl<'a> SettingsHandle<'a> {
     /// Waits briefly until all reachable nodes report a cluster map as new as this node's.
     pub(super) async fn wait_for_map_propagation(self, deadline: Instant) {
         let deadline = deadline.min(Instant::now() + PROPAGATION_TIMEOUT);
-        let meta = self.inner.replicas.all().into_iter().find(|it| it.group().shard == ShardId::META);
-        let position = meta.and_then(|meta| meta.watch_progress().borrow().position);
-        let wanted = position.map(|position| position.index);
         let version = self.inner.ctx.routing_table().version();
         let is_behind = |facts: &NodeReport| {
             let reported = self.inner.monitor.peer_reports.map_version_of(facts.node);
-            let replica = facts.replicas.iter().find(|it| it.group.shard == ShardId::META);
             facts.is_recently_received()
-                && replica.is_some_and(|it| reported.map_or(it.applied < wanted, |theirs| theirs < version))
+                && facts.replicas.iter().any(|it| it.group.shard == ShardId::META)
+                && reported.is_some_and(|theirs| theirs < version)
         };
         while self.inner.monitor.node_reports().iter().any(is_behind) && Instant::now() < deadline {
             sleep(REPORT_POLL_INTERVAL).await;

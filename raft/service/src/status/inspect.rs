@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId};
-use steadfast_codec::{Feature, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use steadfast_raft::node::is_age_within;
@@ -16,10 +16,9 @@ use tokio::time::{Instant, timeout};
 use super::StatusHandle;
 use crate::NodeInner;
 
-pub(crate) const INSPECT_HTTP: PeerCall<RawBody, RawBody> =
-    PeerCall::new(PeerRequestKind::InspectHttp).needs(Feature::HttpInspection);
+pub(crate) const INSPECT_HTTP: PeerCall<RawBody, RawBody> = PeerCall::new(PeerRequestKind::InspectHttp);
 pub(crate) const INSPECT_REDIS_CLIENTS: PeerCall<RawBody, RawBody> =
-    PeerCall::new(PeerRequestKind::InspectRedisClients).needs(Feature::RedisClientInspection);
+    PeerCall::new(PeerRequestKind::InspectRedisClients);
 
 /// How long an inspected peer may be silent. An answer may take longer, but a live peer is heard from meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(3);

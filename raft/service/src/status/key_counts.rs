@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join, join_all};
+use steadfast_codec::layout;
 use steadfast_codec::types::{Database, ShardId};
-use steadfast_codec::{Feature, layout};
 use steadfast_io::transport::call::{PeerCall, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::replica::Shard;
@@ -16,11 +16,8 @@ use super::StatusHandle;
 use crate::node_groups::CoveredShard;
 
 /// Asks a replica for the counts of its databases, in their order.
-pub(crate) const KEY_AND_HASH_COUNTS: PeerCall<(), Repeated<KeyCounts>> =
-    PeerCall::new(PeerRequestKind::KeyAndHashCounts).needs(Feature::ExpiringHashCounts).timeout(PEER_TIMEOUT);
-/// Asks only for the numbers of all keys and of expiring keys.
-pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<(u64, u64)>> =
-    PeerCall::new(PeerRequestKind::KeyCounts).needs(Feature::KeyCounts).timeout(PEER_TIMEOUT);
+pub(crate) const KEY_COUNTS: PeerCall<(), Repeated<KeyCounts>> =
+    PeerCall::new(PeerRequestKind::KeyCounts).timeout(PEER_TIMEOUT);
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a replica tries to catch up before it counts.
@@ -127,15 +124,8 @@ impl<'a> StatusHandle<'a> {
             return Some(count_keys(&replica).await);
         }
         for peer in nodes.into_iter().filter_map(|node| self.inner.ctx.transport().peer(node)) {
-            if self.node.cluster_has(Feature::ExpiringHashCounts) {
-                if let Ok(counts) = peer.call(KEY_AND_HASH_COUNTS, group, &()).await {
-                    return Some(counts.0);
-                }
-            } else if let Ok(counts) = peer.call(KEY_COUNTS, group, &()).await {
-                let pairs = counts.0.into_iter();
-                return Some(
-                    pairs.map(|(keys, expiring_keys)| KeyCounts { keys, expiring_keys, expiring_hashes: 0 }).collect(),
-                );
+            if let Ok(counts) = peer.call(KEY_COUNTS, group, &()).await {
+                return Some(counts.0);
             }
         }
         None

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::meta::{MetaCommand, SentinelMaster};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
@@ -75,7 +75,7 @@ type MasterChoice = fn(StatusHandle<'_>, &ClusterMap) -> Option<MetaCommand>;
 
 fn choose_sentinel_master(status: StatusHandle<'_>, map: &ClusterMap) -> Option<MetaCommand> {
     let serving: Vec<_> = status.redis_nodes().into_iter().filter(|it| it.is_serving).map(|it| it.node).collect();
-    if !map.release().has(Feature::Sentinel) || map.sentinel_master().is_some_and(|it| serving.contains(&it.node)) {
+    if map.sentinel_master().is_some_and(|it| serving.contains(&it.node)) {
         return None;
     }
     // The first shard's leader is the one named so far, and its preferred leaders save commands a hop.
@@ -88,8 +88,7 @@ fn choose_sentinel_master(status: StatusHandle<'_>, map: &ClusterMap) -> Option<
 }
 
 fn choose_node_groups(status: StatusHandle<'_>, map: &ClusterMap) -> Option<MetaCommand> {
-    let groups = map.release().has(Feature::NodeGroups).then(|| status.inner.monitor.next_node_groups(map));
-    Some(MetaCommand::SetNodeGroups(groups.flatten()?.into()))
+    Some(MetaCommand::SetNodeGroups(status.inner.monitor.next_node_groups(map)?.into()))
 }
 
 /// Keeps serving nodes named as masters, while this node leads shard 0.

@@ -18,7 +18,7 @@ fn single_node_cluster_is_its_own_majority() {
         assert_eq!(hosts[0].node.status().why_not_ready(), None, "also when nobody has written for long");
         hosts[0].put(1).await.expect("it needs nobody else");
         let table = hosts[0].node.inner.ctx.routing_table();
-        assert_eq!(table.cluster_map().release(), build_release(), "every node runs it");
+        assert_eq!(table.cluster_map().release(), steadfast_codec::types::ReleaseVersion::LATEST, "every node runs it");
     });
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, NodeId, ShardId, Slot};
 use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_sim::net::SimNetwork;
@@ -44,10 +43,7 @@ pub(super) async fn count(host: &SimHost, keys: &[&str]) -> Result<Vec<RedisRepl
 /// Bootstraps six shards, and returns a key of each.
 pub(super) async fn bootstrap(hosts: &[SimHost]) -> [&'static str; 6] {
     hosts[0].bootstrap(&Vec::from_iter(0..hosts.len())).await.expect("all are free");
-    while hosts
-        .iter()
-        .any(|host| !host.node.inner.ctx.routing_table().cluster_map().release().has(Feature::CrossShardRequests))
-    {
+    while hosts.iter().any(|host| !host.node.inner.ctx.routing_table().cluster_map().has_supported_release()) {
         sleep(Duration::from_millis(50)).await;
     }
     let keys = ["k2", "b", "c", "g", "d", "a", "k3", "k4", "k5", "k6", "k7", "k8", "k9", "e", "f", "h"];

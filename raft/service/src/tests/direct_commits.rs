@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use futures_util::future::{join, join_all};
 use steadfast_cluster::membership::changes::MembershipChangeRequest::{Merge, Split};
-use steadfast_codec::Feature;
 use steadfast_codec::types::Database;
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_state::entry::call::RedisReply;
@@ -20,7 +19,6 @@ const MS: Duration = Duration::from_millis(1);
 fn with_five_nodes(seed: u64, test: impl AsyncFnOnce(&[SimHost], &SimNetwork, [&'static str; 6])) {
     with_seeded_hosts(seed, 5, |hosts, fabric| async move {
         let keys = bootstrap(&hosts).await;
-        wait_until(|| hosts.iter().all(|host| host.node.cluster_has(Feature::DirectCommits))).await;
         sleep(Duration::from_secs(2)).await;
         fabric.set_latency(4 * MS, 6 * MS);
         test(&hosts, &fabric, keys).await;

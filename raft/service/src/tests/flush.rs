@@ -1,6 +1,5 @@
 //! A scheduled flush runs once, and deletes nothing that is sent after its time.
 
-use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, LogTime};
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_state::entry::call::RedisReply;
@@ -13,9 +12,6 @@ const DELAY: Duration = Duration::from_secs(3);
 /// Stores a key in each of six shards, and schedules their flush.
 async fn fill_and_schedule(hosts: &[SimHost]) -> [&'static str; 6] {
     let keys = bootstrap(hosts).await;
-    while hosts.iter().any(|host| !host.node.cluster_has(Feature::ScheduledFlush)) {
-        sleep(Duration::from_millis(50)).await;
-    }
     let (node, deadline) = (&hosts[0].node, Instant::now() + PATIENCE);
     node.keys()
         .schedule_flush(LogTime(node.keys().cluster_time().0 + 1_000 * DELAY.as_secs()), deadline)

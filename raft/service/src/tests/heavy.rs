@@ -67,7 +67,7 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
         let changes = |after| host.node.events().changes_since(Database::ZERO, &prefix, after, deadline);
         let position = changes(None).await.unwrap().position;
         let done = host.node.keys().delete_prefix(None, &Bytes::new(), deadline).await.unwrap();
-        assert_eq!((done.deleted, done.complete, index()), (keys as u64, true, before + 1));
+        assert_eq!((done, index()), (keys as u64, before + 1));
         assert_eq!(host.node.inner.replicas.state_bytes(), 0);
         let item = watch.next_item().await;
         assert!(matches!(item, Ok(Some(WatchItem::Gap(ShardId(1))))), "{item:?}");

@@ -173,7 +173,7 @@ fn a_cache_at_its_limit_does_not_shrink_beside_a_clone() {
         RESIDENT_BYTES.set(15 * MIB);
         for host in &hosts {
             for shard in host.node.inner.replicas.serving().iter().filter(|it| it.is_leader()) {
-                host.node.inner.replicas.handle_memory_budget(NodeId(9), shard.group(), -MIB.cast_signed());
+                host.node.inner.replicas.handle_memory_budget(NodeId(9), shard.group(), 0, -MIB.cast_signed());
             }
         }
         sleep(Duration::from_secs(10)).await;

@@ -283,7 +283,7 @@ impl SimHostOptions {
             segments_max,
             memory_bytes_max: self.memory_bytes_max,
             lendable_bytes: self.lendable_bytes,
-            request_limits: if self.has_small_values { limits::RequestLimits::V0_2 } else { default.request_limits },
+            request_limits: if self.has_small_values { limits::RequestLimits::LOWEST } else { default.request_limits },
             script_limits: self.script_limits.unwrap_or(default.script_limits),
             log_memory_bytes_max: self.log_memory_bytes_max.unwrap_or(default.log_memory_bytes_max),
             ..default

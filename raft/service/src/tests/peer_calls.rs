@@ -12,14 +12,13 @@ use steadfast_codec::types::{LeaderTerm, LogPosition, NodeId, ReleaseVersion, Re
 use steadfast_codec::{Decode, Encode};
 use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
 use steadfast_raft::node::leaders::transfer::{LeaderTransferRequest, LeaderTransferResponse, OPERATOR_TRANSFER};
-use steadfast_raft::node::replicas::memory::{MEMORY_BUDGET, SIZED_MEMORY_BUDGET};
+use steadfast_raft::node::replicas::memory::MEMORY_BUDGET;
 use steadfast_raft::replica::history::{WatchEventCursor, WatchEventPage};
 use steadfast_raft::replica::scrub::STATE_HASH;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::meta::ClusterMap;
 
 use crate::census::CensusUpdate;
-use crate::commands::scripts::LASTING_KILL;
 use crate::events::pubsub::SubscriptionKind;
 use crate::events::pubsub::census::{SUBSCRIBER_COUNTS, SubscriberCount};
 use crate::events::pubsub::notifications::{NOTIFY_FLAGS, NotifyFlags, NotifySetting};
@@ -30,7 +29,7 @@ use crate::keys::blocking::waiters::{AgedWaiter, WAITERS, WaiterRow};
 use crate::keys::cursors::{CURSOR_LOOKUP, ResumeKey};
 use crate::keys::idle_times::IDLE_TIMES;
 use crate::status::inspect::{INSPECT_HTTP, INSPECT_REDIS_CLIENTS};
-use crate::status::key_counts::{KEY_AND_HASH_COUNTS, KEY_COUNTS, KeyCounts};
+use crate::status::key_counts::{KEY_COUNTS, KeyCounts};
 use crate::status::probe::PROBE_HISTORY;
 use crate::status::probe::history::{ClockReading, ProbeOperation, ProbeReport};
 
@@ -66,8 +65,7 @@ fn calls_about_the_cluster_have_stable_bytes() {
     let map = ClusterMap::default().to_message();
     assert_bytes(FETCH_MAP, &(), &RawBody(map.slice(..9)), "43 | | 0b 0000000000000000");
     assert_eq!(ClusterMap::from_message(&map), Ok(ClusterMap::default()));
-    assert_bytes(MEMORY_BUDGET, &-2, &(), "28 | fffffffffffffffe |");
-    assert_bytes(SIZED_MEMORY_BUDGET, &(7, -2), &(), "42 | 0000000000000007 fffffffffffffffe |");
+    assert_bytes(MEMORY_BUDGET, &(7, -2), &(), "42 | 0000000000000007 fffffffffffffffe |");
     let transfer = LeaderTransferRequest { to: NodeId(2), time_left: Duration::from_millis(500) };
     let timed_out = LeaderTransferResponse::TimedOut(Some(NodeId(3)));
     assert_bytes(OPERATOR_TRANSFER, &transfer, &timed_out, "13 | 01 00000002 000001f4 | 01 08 00000003");
@@ -87,7 +85,7 @@ fn calls_about_the_cluster_have_stable_bytes() {
 fn calls_for_clients_have_stable_bytes() {
     let raw = |text: &'static str| RawBody(text.into());
     assert_bytes(CURSOR_LOOKUP, &7, &ResumeKey(Some("k".into())), "2b | 01 0000000000000007 | 01 0001 6b");
-    assert_bytes(LASTING_KILL, &Repeated(vec![1]), &Repeated(vec![2]), "45 | 0000000000000001 | 0000000000000002");
+    assert_bytes(SCRIPT_KILL, &Repeated(vec![1]), &Repeated(vec![2]), "45 | 0000000000000001 | 0000000000000002");
     assert_bytes(IDLE_TIMES, &Repeated(vec![1]), &Repeated(vec![2]), "47 | 00000001 | 0000000000000002");
     assert_bytes(INSPECT_HTTP, &raw("a"), &raw("b"), "2f | 61 | 62");
     assert_bytes(INSPECT_REDIS_CLIENTS, &raw("a"), &raw("b"), "30 | 61 | 62");
@@ -101,9 +99,8 @@ fn calls_for_clients_have_stable_bytes() {
     let update = CensusUpdate { number: 0, rows: Repeated(vec![row]) };
     let bytes = "41 | 0000000000000000 0064 0001 00000001 6b 01 0001 0000000000000005 01 0000000000000007 | 01";
     assert_bytes(WAITERS, &update, &true, bytes);
-    assert_bytes(KEY_COUNTS, &(), &Repeated(vec![(2, 1)]), "38 | | 0000000000000002 0000000000000001");
     let counts = Repeated(vec![KeyCounts { keys: 3, expiring_keys: 2, expiring_hashes: 1 }]);
-    assert_bytes(KEY_AND_HASH_COUNTS, &(), &counts, "46 | | 0000000000000003 0000000000000002 0000000000000001");
+    assert_bytes(KEY_COUNTS, &(), &counts, "46 | | 0000000000000003 0000000000000002 0000000000000001");
 
     let names = PubSubQuery::Names { interest: SubscriptionKind::ShardChannel, pattern: "*".into() };
     assert_bytes(PUBSUB_QUERY, &names, &raw("b"), "27 | 01 00 02 00000001 2a | 62");

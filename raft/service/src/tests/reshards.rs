@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join;
 use steadfast_cluster::membership::changes::MembershipChangeRequest::{self, Add, Merge, Remove, SetAutoShards, Split};
-use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, MembershipOperationId};
 use steadfast_raft::node::replicas::children::ChildProgress;
 use steadfast_raft::routing::write::ShardWriteRequest;
@@ -21,7 +20,6 @@ use crate::events::watch::WatchItem;
 pub(super) async fn bootstrap_shards(hosts: &[SimHost], shards: u32) {
     let request = BootstrapRequest { shards, ..bootstrap_request(&[0, 1, 2]) };
     hosts[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.expect("all are free");
-    wait_until(|| hosts[..3].iter().all(|host| host.node.cluster_has(Feature::Resharding))).await;
     sleep(Duration::from_secs(2)).await;
 }
 

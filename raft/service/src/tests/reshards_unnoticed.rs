@@ -6,7 +6,6 @@ use std::future::pending;
 
 use futures_util::future::{join, join_all};
 use steadfast_cluster::membership::changes::MembershipChangeRequest::{Merge, Split};
-use steadfast_codec::Feature;
 use steadfast_codec::types::Database;
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::entry::membership::ReshardPhase;
@@ -30,7 +29,6 @@ async fn start_five(fabric: &SimNetwork, shards: u32, ahead_ms: u64) -> Vec<SimH
     }
     let request = BootstrapRequest { shards, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
     hosts[0].node.admin().init_cluster(request, deadline()).await.expect("all are free");
-    wait_until(|| hosts.iter().all(|host| host.node.cluster_has(Feature::Resharding))).await;
     sleep(2 * SECOND).await;
     hosts
 }
@@ -299,8 +297,7 @@ fn a_flush_by_a_cluster_client_follows_a_split() {
         bootstrap_shards(&hosts, 2).await;
         let node = hosts[0].node.for_cluster_clients();
         let flush = async || {
-            let flushed = node.keys().delete_prefix(None, &Bytes::new(), deadline()).await;
-            assert!(flushed.unwrap().complete);
+            node.keys().delete_prefix(None, &Bytes::new(), deadline()).await.expect("all are deleted");
         };
         repeat_during_split(&hosts[0], &fabric, flush).await;
     });

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 
-use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, Revision};
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_state::entry::call::RedisReply;
@@ -178,7 +177,6 @@ fn change_of_settings_that_began_before_a_cordon_is_refused_although_a_standby_t
     with_hosts(3, |hosts, _fabric| async move {
         bootstrap(&hosts).await;
         let node = &hosts[0].node;
-        node.require(Feature::Handovers, deadline()).await.expect("all nodes have it");
         let cordon = MetaCommand::RestoreCordon(RestoreCordon { number: 1, holder: Some(CordonHolder::Replicator) });
         node.inner.router.change_map(cordon, deadline()).await.expect("it serves");
         // What a node sends that has not heard of the cordon.

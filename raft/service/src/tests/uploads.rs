@@ -17,7 +17,7 @@ fn large_put(name: &'static str, bytes: usize) -> WriteRequest {
 
 async fn bootstrap_upgraded(hosts: &[SimHost]) -> (usize, usize) {
     let roles = bootstrap_one_shard(hosts).await;
-    while hosts.iter().any(|host| host.node.commands().request_limits() == limits::RequestLimits::V0_2) {
+    while hosts.iter().any(|host| host.node.commands().request_limits() == limits::RequestLimits::LOWEST) {
         sleep(Duration::from_millis(10)).await;
     }
     roles

@@ -28,6 +28,7 @@ use super::{NodeConfig, NodeIo};
 use crate::replica::condition::SharedCondition;
 use crate::replica::work::WorkBoard;
 
+mod release;
 mod stalls;
 mod table;
 mod tasks;

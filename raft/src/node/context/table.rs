@@ -6,8 +6,8 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId, Slot, SlotMapEpoch};
-use steadfast_codec::{Feature, limits};
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
@@ -91,8 +91,7 @@ impl RoutingTable {
     /// Whether a shard is about to be split or merged. It then joins no direct commit, for whose other shards its seal
     /// would have to wait.
     pub fn is_draining(&self, shard: ShardId) -> bool {
-        let map = self.cluster_map();
-        map.release().has(Feature::SeamlessResharding) && map.unfinished_reshards().any(|it| it.parent(shard).is_some())
+        self.meta.unfinished_reshards().any(|it| it.parent(shard).is_some())
     }
 
     /// Whether `node` is to have a replica of `shard`, which is the child of a split or merge under way.

@@ -18,7 +18,7 @@
 //! 4. The lease is no shorter than any that a leader may still hold from this node: a start that
 //!    supports leaders for less keeps the older figure until that time is over.
 //! 5. The file appears last in a new directory: where it is, there is a log.
-//! 6. Before the directory holds anything that the first release cannot read, the file is of version 3 and
+//! 6. Before a data shard holds anything that the first release cannot read, the file is of version 3 and
 //!    says which release can: every build looks at that before it changes anything.
 
 use std::io;
@@ -36,7 +36,6 @@ use steadfast_io::transport::hello::MemberId;
 use steadfast_sys::disk::{Disk, is_disk_full_or_out_of_fds};
 
 use super::atomic_file::{AtomicFileError, AtomicFileFormat};
-use crate::node::build_release;
 
 const IDENTITY_FILE: AtomicFileFormat = AtomicFileFormat { name: "identity", magic: *b"stdf-idn", version: 3 };
 /// The version of the identity file in a data directory that the first release can read.
@@ -105,7 +104,7 @@ impl From<io::Error> for BootstrapClaimError {
 pub(crate) fn read_identity(disk: Arc<dyn Disk>, path: PathBuf) -> Result<FoundIdentity, AtomicFileError> {
     let read = IDENTITY_FILE.read_versioned(FIRST_VERSION, &*disk, &path, DAMAGE_ADVICE)?;
     let Some((version, body)) = read else { return Ok(FoundIdentity::New) };
-    let (file, build) = (path.join(IDENTITY_FILE.name), build_release());
+    let (file, build) = (path.join(IDENTITY_FILE.name), ReleaseVersion::LATEST);
     match IdentityFileContents::decode(version, body) {
         Ok(IdentityFileContents { required_release: needed, .. }) if build < needed => {
             Err(AtomicFileError::NewerRelease { path: file, needed, build })
@@ -163,7 +162,7 @@ impl DataDirIdentityFile {
             Some(held) => Err(already_claimed_error(held)),
             None => {
                 // The cluster may use all of this release by now.
-                let (claim, required_release) = (Some(claim.clone()), build_release());
+                let (claim, required_release) = (Some(claim.clone()), ReleaseVersion::LATEST);
                 self.persist_and_replace(IdentityFileContents { claim, required_release, ..self.contents.clone() })?;
                 Ok(BootstrapClaimOutcome::New)
             }
@@ -472,9 +471,9 @@ mod tests {
         let mut identity = create_identity(&disk, 1);
         assert_eq!(identity.contents.format_version(), FIRST_VERSION, "the first release can still read it");
         identity.accept_claim(&test_claim(7, 2)).unwrap();
-        assert_eq!(reopen_identity(&disk).contents.required_release, build_release());
+        assert_eq!(reopen_identity(&disk).contents.required_release, ReleaseVersion::LATEST);
         identity.persist_min_required_release(ReleaseVersion::FIRST).unwrap();
-        assert_eq!(reopen_identity(&disk).contents.required_release, build_release(), "what is there stays");
+        assert_eq!(reopen_identity(&disk).contents.required_release, ReleaseVersion::LATEST, "what is there stays");
         let next = ReleaseVersion { major: u16::MAX, minor: 1 };
         identity.persist_min_required_release(next).unwrap();
         let error = read_from_disk(&disk).unwrap_err();

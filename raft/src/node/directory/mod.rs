@@ -36,8 +36,7 @@ use steadfast_sys::net::PeerAddress;
 
 use self::identity::{BootstrapClaimError, BootstrapClaimOutcome, DataDirIdentityFile, FoundIdentity};
 use self::peer_history::PersistedPeerBoots;
-use super::{BUILD_VERSION, NodeConfig, NodeIo, NodeStartError};
-use crate::node::{HELD_UPGRADE_SUFFIX, build_release};
+use super::{BUILD_VERSION, HELD_UPGRADE_SUFFIX, NodeConfig, NodeIo, NodeStartError};
 
 pub(crate) mod atomic_file;
 pub mod identity;
@@ -264,10 +263,15 @@ impl DataDirectory {
         })
     }
 
+    /// Returns the first release that can read the data directory.
+    pub fn required_release(&self) -> ReleaseVersion {
+        self.identity.lock().required_release()
+    }
+
     /// Whether an earlier release can still read the data directory, and the operator wants to keep it so.
     pub fn is_holding_upgrade(&self) -> bool {
         let identity = self.identity.lock();
-        self.holds_upgrade && identity.member().is_some() && identity.required_release() < build_release()
+        self.holds_upgrade && identity.member().is_some() && identity.required_release() < ReleaseVersion::LATEST
     }
 
     /// Returns the longest lease that a leader may hold from this or an earlier start of the node.

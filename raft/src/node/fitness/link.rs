@@ -101,11 +101,6 @@ impl PingedLink {
         };
     }
 
-    /// Takes the round trip of a peer that answers no pings from the exchanges of status.
-    pub(super) fn measure_without_pings(&mut self) {
-        self.round_trips = [self.peer.min_recent_round_trip().unwrap_or_default(); 2];
-    }
-
     /// Returns the part of a round trip that no load explains.
     pub(super) fn distance(&self) -> Duration {
         self.quickest.0.into_iter().flatten().min().unwrap_or_default()

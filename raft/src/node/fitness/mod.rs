@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A node's *neighbours* are the other voters of shard 0 and of the shards that it stores. A ping needs neither disk
-//! nor replica, so it measures the link alone. Nodes before release 0.6 answer none, and never count as better off.
+//! nor replica, so it measures the link alone.
 //!
 //! ```text
 //!   ping     1
@@ -27,7 +27,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_codec::{CollectMap, Feature, NODES, layout};
+use steadfast_codec::{CollectMap, NODES, layout};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_io::transport::peer::PeerHandle;
@@ -51,7 +51,7 @@ mod witnesses;
 #[cfg(test)]
 mod tests;
 
-pub const PING: PeerCall<(), PingAnswer> = PeerCall::new(PeerRequestKind::Ping).version(1).needs(Feature::Fitness);
+pub const PING: PeerCall<(), PingAnswer> = PeerCall::new(PeerRequestKind::Ping).version(1);
 
 const JUDGEMENT_INTERVAL: Duration = Duration::from_millis(100);
 /// The round trip to a majority that is not connected.
@@ -243,9 +243,6 @@ impl<'a> Examination<'a> {
         for (&node, link) in &mut self.links {
             if !link.begin_ping(own, JUDGEMENT_INTERVAL / 2) {
                 continue;
-            }
-            if !link.peer().serves(PING) {
-                link.measure_without_pings();
             }
             let (connection, answer) = (link.connection(), link.peer().call(PING, GroupId::default(), &()));
             pings.push(answer.map(move |answer| (node, connection, answer.ok())).boxed());

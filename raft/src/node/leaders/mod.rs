@@ -24,7 +24,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ShardId};
-use steadfast_codec::{CollectMap, Feature, limits};
+use steadfast_codec::{CollectMap, limits};
 use steadfast_io::transport::exchange::{
     LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals, ReplicaReport,
 };
@@ -196,8 +196,7 @@ impl LeaderBalancer {
         known.unapplied.retain(|node, _| map.nodes().contains_key(node));
         let others =
             map.nodes().iter().filter(|(node, it)| **node != self.ctx.node_id() && it.phase != NodePhase::Joining);
-        let is_broken = map.release().has(Feature::LinkReports)
-            && policy::has_broken_link(others.map(|(node, _)| *node), &known.links);
+        let is_broken = policy::has_broken_link(others.map(|(node, _)| *node), &known.links);
         drop(known);
         let mut since = self.link_broken_since.lock();
         *since = is_broken.then(|| since.unwrap_or_else(Instant::now));
@@ -213,16 +212,14 @@ impl LeaderBalancer {
 
     /// Whether this node can be asked to lead.
     pub fn own_eligibility(&self) -> LeaderEligibility {
-        if self.ctx.tasks.is_stopping() || self.is_drained() {
+        if self.ctx.tasks.is_stopping() || self.is_drained() || self.ctx.release_conflict().is_some() {
             return LeaderEligibility::Draining;
         }
         if self.ctx.directory.wal().is_disk_full() {
             return LeaderEligibility::DiskFull;
         }
         if self.fitness.fitness() != Fitness::Fit && !Mutant::UnfitLeaderStays.is_enabled() {
-            // Earlier releases treat a node that drains as they should treat this one.
-            let is_understood = self.ctx.with_cluster_map(|map| map.release().has(Feature::Fitness));
-            return if is_understood { LeaderEligibility::Unfit } else { LeaderEligibility::Draining };
+            return LeaderEligibility::Unfit;
         }
         // Nodes notice at different moments that another is down, or back.
         let is_link_broken =

@@ -9,11 +9,10 @@
 //! ```
 
 use futures_util::future::join_all;
-use steadfast_codec::{Feature, limits};
+use steadfast_codec::limits;
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::CordonHolder;
 use steadfast_state::entry::request::{UploadPiece, UploadStep};
-use steadfast_state::machine::meta::ClusterMap;
 use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
 use tokio::time::{Instant, timeout_at};
 
@@ -105,8 +104,7 @@ impl LocalReplicas {
 
     /// Returns the refusal of a write whose deadline has passed while it waited for memory.
     fn waited_in_vain(&self) -> RequestRefusal {
-        let is_understood = self.ctx.with_cluster_map(ClusterMap::release).has(Feature::ProcessMemoryRefusal);
-        let is_short = is_understood && self.capacity.process_growth_max() < self.awaited_bytes_max();
+        let is_short = self.capacity.process_growth_max() < self.awaited_bytes_max();
         RequestRefusal::Overloaded {
             bound: if is_short { InflightLimitKind::ProcessMemory } else { InflightLimitKind::ProposalBytes },
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, ShardId};
-use steadfast_codec::{Feature, layout, limits};
+use steadfast_codec::{layout, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::meta::ShardRecord;
@@ -30,7 +30,7 @@ use crate::replica::snapshots::{ShardSnapshots, first_content_of_child};
 use crate::replica::write::headroom::MemoryHeadroom;
 
 pub const CHILD_PROGRESS: PeerCall<(), ChildProgress> =
-    PeerCall::new(PeerRequestKind::ChildProgress).needs(Feature::Resharding).timeout(Duration::from_secs(1));
+    PeerCall::new(PeerRequestKind::ChildProgress).timeout(Duration::from_secs(1));
 
 /// How often a draft follows its parents' changes.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(10);

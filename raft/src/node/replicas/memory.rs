@@ -2,8 +2,8 @@
 //! each shard's leader evicts. See [`crate::replica::write::eviction`].
 
 use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_codec::{Feature, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -15,18 +15,14 @@ use crate::replica::Shard;
 use crate::replica::uses::KeyUses;
 use crate::replica::write::capacity::{ReplicaGrowthBudget, ReplicaMemoryUsage};
 
-/// Tells a shard's leader by how many bytes the shard may grow at this node, or must shrink.
-pub const MEMORY_BUDGET: PeerCall<i64, ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
-
-/// Tells it the bytes of the replica at this node, and then the same.
-pub const SIZED_MEMORY_BUDGET: PeerCall<(u64, i64), ()> =
-    PeerCall::new(PeerRequestKind::SizedMemoryBudget).needs(Feature::SizedMemoryBudgets);
+/// Tells a shard's leader the bytes of the replica at this node, and by how many it may grow, or must shrink.
+pub const MEMORY_BUDGET: PeerCall<(u64, i64), ()> = PeerCall::new(PeerRequestKind::MemoryBudget);
 
 /// How many calls pass on the uses of one replica at once.
 const USE_CALLS_MAX: usize = 4;
 
 /// Tells a shard's leader which keys a follower has read.
-pub const KEY_USES: PeerCall<KeyUses, ()> = PeerCall::new(PeerRequestKind::KeyUses).needs(Feature::KeyLookups);
+pub const KEY_USES: PeerCall<KeyUses, ()> = PeerCall::new(PeerRequestKind::KeyUses);
 
 impl LocalReplicas {
     pub fn state_bytes(&self) -> u64 {
@@ -144,11 +140,7 @@ impl LocalReplicas {
             shard.record_node_memory_budget(self.ctx.node_id(), growth);
         } else if let Some(peer) = leader.and_then(|leader| self.ctx.transport().peer(leader)) {
             // Repeated each second, so no answer is needed.
-            if peer.serves(SIZED_MEMORY_BUDGET) {
-                drop(peer.call(SIZED_MEMORY_BUDGET, shard.group(), &(shard.state_bytes(), growth)));
-            } else {
-                drop(peer.call(MEMORY_BUDGET, shard.group(), &growth));
-            }
+            drop(peer.call(MEMORY_BUDGET, shard.group(), &(shard.state_bytes(), growth)));
         }
     }
 
@@ -172,22 +164,18 @@ impl LocalReplicas {
         }
     }
 
-    /// Takes a peer's limit on the growth of a shard that this node leads.
-    pub fn handle_memory_budget(&self, node: NodeId, group: GroupId, growth: i64) {
-        if let Some(shard) = self.get_by_group(group) {
-            shard.record_node_memory_budget(node, growth);
-            if growth < 0 {
-                shard.trigger_eviction_entry();
-            }
-        }
-    }
-
-    /// Does the same for a peer whose replica has `replica_bytes`. One that lags asks to shrink until it has applied
-    /// the evictions. What it holds beyond the leader's size is gone in the log already, and is not evicted again.
-    pub fn handle_sized_memory_budget(&self, node: NodeId, group: GroupId, replica_bytes: u64, growth: i64) {
-        let gone_bytes = self.get_by_group(group).map_or(0, |shard| replica_bytes.saturating_sub(shard.state_bytes()));
+    /// Takes a peer's limit on the growth of a shard that this node leads. A peer that lags asks to shrink until it has
+    /// applied the evictions. What its replica holds beyond the leader's size is gone in the log already, and is not
+    /// evicted again.
+    pub fn handle_memory_budget(&self, node: NodeId, group: GroupId, replica_bytes: u64, growth: i64) {
+        let Some(shard) = self.get_by_group(group) else { return };
+        let gone_bytes = replica_bytes.saturating_sub(shard.state_bytes());
         // The shard does not grow while the peer is short of memory.
-        self.handle_memory_budget(node, group, growth.saturating_add_unsigned(gone_bytes).min(growth.max(0)));
+        let growth = growth.saturating_add_unsigned(gone_bytes).min(growth.max(0));
+        shard.record_node_memory_budget(node, growth);
+        if growth < 0 {
+            shard.trigger_eviction_entry();
+        }
     }
 }
 

@@ -11,9 +11,8 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join};
+use steadfast_codec::layout;
 use steadfast_codec::types::ReplicaId;
-use steadfast_codec::{Feature, layout};
-use steadfast_io::transport::call::PeerCallError;
 use steadfast_io::transport::frame::{PeerRequestKind, PeerRequestRefusal};
 use tokio::time::timeout;
 
@@ -22,7 +21,7 @@ use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{RaftCall, raft_call};
 
 pub const AWAIT_APPLIED: RaftCall<AppliedIndex, AppliedIndex> =
-    raft_call::<AppliedIndex, AppliedIndex>(PeerRequestKind::AwaitApplied).needs(Feature::AppliedWaits);
+    raft_call::<AppliedIndex, AppliedIndex>(PeerRequestKind::AwaitApplied);
 
 /// The last entry that a replica is to apply, or has applied.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,10 +59,8 @@ impl Shard {
     pub(crate) async fn wait_for_follower_to_apply(&self, follower: ReplicaId, index: u64) -> Option<u64> {
         self.inner.network.announce_commit_to(follower.node(), index);
         let link = self.inner.network.link_to(follower);
-        match link.call(AWAIT_APPLIED.timeout(2 * self.backlog_time_max()), AppliedIndex { index }).await {
-            Ok(applied) => Some(applied.index),
-            Err(error) => matches!(error, PeerCallError::OldRelease { .. }).then_some(index),
-        }
+        let call = AWAIT_APPLIED.timeout(2 * self.backlog_time_max());
+        link.call(call, AppliedIndex { index }).await.ok().map(|applied| applied.index)
     }
 
     pub fn handle_await_applied(

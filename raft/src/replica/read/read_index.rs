@@ -80,7 +80,7 @@ pub struct ReadIndexResponse {
     is_sealed: bool,
 }
 
-/// A last field that takes a byte only if it is set, and so none before release 0.4.
+/// A last field that takes a byte only if it is set.
 struct TrailingFlag;
 
 impl CustomFieldCodec<bool> for TrailingFlag {

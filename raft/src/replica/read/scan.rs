@@ -43,7 +43,7 @@ pub struct ShardScanPage {
     pub covered_up_to: Option<Bytes>,
     /// The shard's count of mutations as of the scan.
     pub applied: Revision,
-    /// The time from which the TTLs of the page's keys count. Before release 0.4, an earlier time may be reported.
+    /// The time from which the TTLs of the page's keys count.
     pub log_time: LogTime,
     /// The version of the slot map that the shard knows.
     pub epoch: SlotMapEpoch,

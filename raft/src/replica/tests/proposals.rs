@@ -60,7 +60,7 @@ pub(super) async fn start_transport(fabric: &SimNetwork, node: NodeId, handle: P
         peer: node_address(node),
         http: String::new(),
         zone: String::new(),
-        build: String::new(),
+        build: env!("CARGO_PKG_VERSION").to_owned(),
     };
     let callbacks = TransportCallbacks {
         has_left: Arc::new(|_| false),

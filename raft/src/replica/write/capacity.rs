@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::ReleaseVersion;
-use steadfast_codec::{Decode, Feature, limits};
+use steadfast_codec::{Decode, limits};
 use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::sync::Notify;
@@ -178,7 +178,6 @@ impl NodeMemoryCapacity {
     }
 
     pub(crate) fn set_cluster_release(&self, release: ReleaseVersion) {
-        self.0.loan.set_allowed(release.has(Feature::MemoryLoans));
         *self.0.cluster_release.lock() = release;
     }
 
@@ -191,10 +190,12 @@ impl NodeMemoryCapacity {
         self.0.loan.is_following()
     }
 
-    /// Returns the cluster's release if `state` still charges and ages its keys by the rules of an earlier one.
+    /// Returns the cluster's release if `state` still follows the rules of an earlier one, and can take an entry.
     pub(crate) fn release_unknown_to(&self, state: &ShardStateMachine) -> Option<ReleaseVersion> {
-        let lacks = !state.keyspace().release().has(Feature::ExactCharges) && state.seal().is_none();
-        lacks.then(|| *self.0.cluster_release.lock()).filter(|release| release.has(Feature::ExactCharges))
+        let release = state.keyspace().release();
+        // Nearly every entry ends here, without the lock.
+        let may_lag = release < ReleaseVersion::LATEST && state.seal().is_none();
+        may_lag.then(|| *self.0.cluster_release.lock()).filter(|of_cluster| release < *of_cluster)
     }
 
     pub(crate) fn set_policy(&self, policy: EvictionPolicy) {

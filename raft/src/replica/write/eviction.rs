@@ -77,7 +77,6 @@ impl EvictionReports {
     }
 
     /// A node that asks for a deep cut goes on asking until it has applied the evictions. Those reports must not cut again.
-    /// Followers before 0.6 do not name the size by which their leader could tell.
     fn set_budget(&mut self, node: NodeId, bytes: u64, growth: i64) {
         let now = Instant::now();
         let mut bytes_max = bytes.saturating_add_signed(growth);
@@ -147,7 +146,7 @@ impl EvictionTracker {
         self.reports.lock().budgets.values().any(|(bytes_max, _)| *bytes_max < bytes)
     }
 
-    /// Returns a command that only tells the shard the cluster's release, if its rules for eviction are earlier ones.
+    /// Returns a command that only tells the shard the cluster's release, if it follows the rules of an earlier one.
     /// Batches name their release, but a shard may get none.
     pub(crate) fn release_announcement(&self) -> Option<LogCommand> {
         let release = self.replica.capacity.release_unknown_to(&self.replica.read_content().state)?;
@@ -160,9 +159,8 @@ impl EvictionTracker {
     fn needs_eviction_log_entry(&self) -> bool {
         let is_over_quota =
             self.replica.read_content().state.namespaces().evictable_over_quota_indexes().next().is_some();
-        let has_earlier_charges = 0 < self.replica.state_bytes() && self.release_announcement().is_some();
         let has_reads = !self.replica.uses.lock().is_empty();
-        is_over_quota || has_earlier_charges || has_reads || self.is_over_budget()
+        is_over_quota || self.release_announcement().is_some() || has_reads || self.is_over_budget()
     }
 }
 

@@ -22,8 +22,6 @@ pub(super) struct CacheLoan {
     limit_bytes: AtomicU64,
     /// What eviction could give back.
     evictable_bytes: AtomicU64,
-    /// Whether all nodes lend. One that does not could not take the data that the others have stored while it was away.
-    is_allowed: AtomicBool,
     is_following: AtomicBool,
 }
 
@@ -31,18 +29,7 @@ impl CacheLoan {
     pub(super) fn new(own_bytes: u64, lendable_bytes: u64) -> Self {
         let ceiling_bytes = own_bytes.saturating_add(lendable_bytes);
         let (limit_bytes, evictable_bytes) = (ceiling_bytes.into(), u64::MAX.into());
-        Self {
-            own_bytes,
-            ceiling_bytes,
-            limit_bytes,
-            evictable_bytes,
-            is_allowed: false.into(),
-            is_following: false.into(),
-        }
-    }
-
-    pub(super) fn set_allowed(&self, is_allowed: bool) {
-        self.is_allowed.store(is_allowed, Relaxed);
+        Self { own_bytes, ceiling_bytes, limit_bytes, evictable_bytes, is_following: false.into() }
     }
 
     pub(super) fn set_following(&self, is_following: bool) {
@@ -59,14 +46,14 @@ impl CacheLoan {
 
     /// Returns the most that the cache may ever hold.
     pub(super) fn ceiling_bytes(&self) -> u64 {
-        if self.is_allowed.load(Relaxed) { self.ceiling_bytes } else { self.own_bytes }
+        self.ceiling_bytes
     }
 
     /// Returns how much the cache may hold now.
     pub(super) fn bytes_max(&self) -> u64 {
         let evictable_bytes = if self.is_following() { u64::MAX } else { self.evictable_bytes.load(Relaxed) };
         let returnable_bytes = self.own_bytes.saturating_add(evictable_bytes);
-        self.limit_bytes.load(Relaxed).min(self.ceiling_bytes()).min(returnable_bytes)
+        self.limit_bytes.load(Relaxed).min(returnable_bytes)
     }
 
     /// Takes back `bytes` from a cache of `used_bytes`, as far as it has borrowed them.
@@ -104,8 +91,6 @@ mod tests {
     #[test]
     fn a_cache_borrows_only_what_it_can_give_back_and_keeps_most_of_its_own() {
         let loan = CacheLoan::new(400, 200);
-        assert_eq!(loan.bytes_max(), 400, "some node may not lend");
-        loan.set_allowed(true);
         loan.set_evictable_bytes(50);
         assert_eq!(loan.bytes_max(), 450);
         loan.set_evictable_bytes(500);

@@ -28,8 +28,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Raft, ServerState};
+use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
-use steadfast_codec::{Feature, limits};
 use steadfast_io::wal::{GroupLog, WalReservation};
 use steadfast_state::entry::direct::DirectRole;
 use steadfast_state::entry::eviction::EVICTION_BYTES;
@@ -578,7 +578,7 @@ impl ProposeLoop {
             }
 
             let unlocks = |it: &Proposal| is_locked && it.command.finished_part().is_some();
-            let takes_pieces = is_locked && self.has_prepaid_pieces();
+            let takes_pieces = is_locked && self.replica.read_content().state.prepared_part().is_some();
             let is_due_piece = |it: &Proposal| {
                 takes_pieces
                     && matches!(&it.command, LogCommand::TwoPhase(step) if step.is_piece())
@@ -611,11 +611,6 @@ impl ProposeLoop {
         }
         sleep_until(end).await;
         withheld.into_iter().for_each(|(client, reply)| drop(client.send(reply)));
-    }
-
-    /// Whether the prepared part's coordinator waits for the pauses of its pieces by itself.
-    fn has_prepaid_pieces(&self) -> bool {
-        self.replica.read_content().state.prepared_part().is_some_and(|part| part.release.has(Feature::PrepaidPieces))
     }
 
     /// Proposes a step of a commit as an entry of its own. Returns its sender, and the reply that is due to it.

@@ -12,9 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use steadfast_codec::Feature;
 use steadfast_codec::limits::{self, ScriptLimits};
-use steadfast_codec::types::ReleaseVersion;
 use steadfast_lua::{CpuTimeBudget, ScriptInterrupt};
 use steadfast_state::commands::script::ScriptRunnerFn;
 use steadfast_state::commands::script_host::ScriptHost;
@@ -113,7 +111,7 @@ impl ScriptRunner {
             if !runner.admit(stage.script_id, interrupt.as_ref()) {
                 return (Err(KILLED), stage);
             }
-            let limits = runner.limits_at(stage.release());
+            let limits = runner.limits;
             let running = Arc::clone(&runner.running.0);
             // The runner's own reference leaves a share to all else that the node does.
             let share_bytes = runner.headroom.script_bytes_max(Arc::strong_count(&running));
@@ -155,11 +153,11 @@ impl ScriptRunner {
     /// Plans the trial of a batch. Unless the batch runs only there, the trial is no transaction, whose one reply would
     /// not say which script failed.
     pub(crate) fn trial_of(&self, batch: &WriteRequest, deadline: Instant) -> ScriptTrial {
-        let (mut batch, is_answer) = (batch.clone(), can_answer_by_trial(batch));
+        let (mut batch, is_answer) = (batch.clone(), batch.can_run_on_views());
         let options = batch.batch_options_mut().expect("scripts go in batches");
-        let time_max = self.limits_at(options.release).time_max;
+        let time_max = self.limits.time_max;
         let left = deadline.duration_since(Instant::now());
-        let is_short = options.release.has(Feature::SlowScripts) && left < 2 * time_max + COMMIT_TIME;
+        let is_short = left < 2 * time_max + COMMIT_TIME;
         options.script_time = if is_short { ScriptTimeLimit::Brief } else { ScriptTimeLimit::Full };
         options.is_transaction &= is_answer;
         let short_time = is_short.then(|| left / SHORT_TRIAL_DIVISOR);
@@ -167,10 +165,6 @@ impl ScriptRunner {
         let interrupt = Arc::default();
         self.kills.lock().register(options.seed, &interrupt);
         ScriptTrial { batch, control: TrialControl { short_time, interrupt } }
-    }
-
-    fn limits_at(&self, release: ReleaseVersion) -> ScriptLimits {
-        if release.has(Feature::SlowScripts) { self.limits } else { ScriptLimits::V0_3 }
     }
 
     /// Returns whether a script may start, and lets a kill reach it through `interrupt`.
@@ -228,11 +222,6 @@ impl TrialControl {
     }
 }
 
-/// Whether the trial of a batch needs no second run.
-pub(crate) fn can_answer_by_trial(batch: &WriteRequest) -> bool {
-    batch.can_run_on_views() && batch.batch_options().is_some_and(|options| options.release.has(Feature::SlowScripts))
-}
-
 /// Pauses a batch whose script would take the item of a blocked client. Returns the milliseconds since it `arrived`.
 pub(crate) async fn yield_to_blocked_clients(arrived: Instant) -> u16 {
     sleep(YIELD_PAUSE).await;
@@ -241,7 +230,7 @@ pub(crate) async fn yield_to_blocked_clients(arrived: Instant) -> u16 {
 
 /// Returns the answer to a batch of which a kill in its trial has left nothing to do. It needs no entry.
 fn answer_if_killed(batch: &WriteRequest, result: &WriteResult) -> Option<WriteResult> {
-    let options = batch.batch_options().filter(|options| options.release.has(Feature::SlowScripts))?;
+    let options = batch.batch_options()?;
     let position = result.call_replies().position(|output| output.failure().is_some_and(|why| *why == KILLED))?;
     if options.is_transaction {
         Some(WriteResult::Undone(batch.undone_at(position, &KILLED)))
@@ -258,7 +247,7 @@ impl TrialVerdict {
         }
         match result {
             Some(result) if result.was_undone_by(FailureKind::Slow) => Self::Answer(result),
-            Some(result) if can_answer_by_trial(batch) && !result.was_undone_by(FailureKind::Locked) => {
+            Some(result) if batch.can_run_on_views() && !result.was_undone_by(FailureKind::Locked) => {
                 Self::Answer(result)
             }
             result => {
@@ -329,7 +318,11 @@ mod tests {
 
     fn script_batch(seed: u64) -> WriteRequest {
         let (eval, _) = CommandSpec::by_name(b"EVAL").unwrap();
-        let options = BatchExecutionContext { release: ReleaseVersion::LATEST, seed, ..Default::default() };
+        let options = BatchExecutionContext {
+            release: steadfast_codec::types::ReleaseVersion::LATEST,
+            seed,
+            ..Default::default()
+        };
         WriteRequest::batch(Vec::new(), [RedisCall::new(eval, vec!["return 1".into(), "0".into()])], options)
     }
 
@@ -359,8 +352,11 @@ mod tests {
         let killed = WriteResult::executed([KeyCommandResult::Output(KILLED.into())]);
         for (is_transaction, expected) in [(false, killed.clone()), (true, WriteResult::Undone(KILLED))] {
             let call = RedisCall::new(eval, vec!["while true do end".into(), "0".into()]);
-            let options =
-                BatchExecutionContext { release: ReleaseVersion::LATEST, is_transaction, ..Default::default() };
+            let options = BatchExecutionContext {
+                release: steadfast_codec::types::ReleaseVersion::LATEST,
+                is_transaction,
+                ..Default::default()
+            };
             let verdict = TrialVerdict::of(&WriteRequest::batch(Vec::new(), [call], options), Some(killed.clone()));
             assert!(matches!(&verdict, TrialVerdict::Answer(answer) if *answer == expected), "{verdict:?}");
         }

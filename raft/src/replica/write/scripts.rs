@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::growth::GrowthReservation;
 use super::propose::ProposeLoop;
-use super::script_runner::{ScriptTrial, TrialControl, TrialVerdict, can_answer_by_trial};
+use super::script_runner::{ScriptTrial, TrialControl, TrialVerdict};
 use crate::replica::Shard;
 use crate::replica::machine::SharedReplicaState;
 use crate::replica::types::{self, EncodedEntry, OpenraftLeaderId, ProposalCallback};
@@ -125,7 +125,7 @@ impl Shard {
         let ScriptTrial { batch: tried, control } = replica.script_runner.trial_of(batch, deadline);
         let commands = vec![LogCommand::Write(tried)];
         let entry = TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands };
-        let (of_scripts, is_answer) = (Some(control.clone()), can_answer_by_trial(batch));
+        let (of_scripts, is_answer) = (Some(control.clone()), batch.can_run_on_views());
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
             let _turn = turn;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join, join_all};
 use steadfast_codec::types::{ShardId, Slot};
-use steadfast_codec::{CollectMap, Encode, Feature, limits};
+use steadfast_codec::{CollectMap, Encode, limits};
 use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, CrossShardKeyspace, Interruption, ShardPart};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
@@ -225,8 +225,7 @@ impl Coordinator<'_> {
             return Err(CommitFailure::Aborted);
         }
         // The reply ends a request's turn to move shares, and the next survey must find them moved.
-        let may_reply_first = executor.options.release.has(Feature::RepliesAtDecision)
-            && !executor.may_move_shares
+        let may_reply_first = !executor.may_move_shares
             && parts.iter().all(|(_, part)| part.growth_bytes.unsigned_abs() <= UNAWAITED_GROWTH_BYTES_MAX);
         let growths = growth_of_nodes(self.router.ctx.routing_table().cluster_map().shards(), &parts);
         let sizes = parts.iter().map(|(shard, part)| (*shard, part.writes.len()));
@@ -307,7 +306,7 @@ impl Coordinator<'_> {
         if Mutant::PrepareLocksNothing.is_enabled() {
             header.slots = SlotSet::default();
         }
-        let (id, total_bytes, may_offer) = (header.id, writes.len(), header.release.has(Feature::PrepaidPieces));
+        let (id, total_bytes) = (header.id, writes.len());
         let mut next_piece = || (writes.len(), writes.split_to(writes.len().min(limits::PIECE_BYTES)));
         let step = TwoPhaseStep::Prepare { part: header.into(), writes: next_piece().1 };
         let mut step = ParticipantStep::Prepare { token, growth_bytes, grown_key_bytes, step };
@@ -322,7 +321,7 @@ impl Coordinator<'_> {
             let (left_bytes @ 1.., writes) = next_piece() else { return Ok(()) };
             let offset = total_bytes - left_bytes;
             let piece = append_step(id, offset, writes);
-            step = if may_offer && prepaid_bytes <= offset {
+            step = if prepaid_bytes <= offset {
                 ParticipantStep::OfferPiece { pause_max: pause_max_of_piece(offset, left_bytes), step: piece }
             } else {
                 ParticipantStep::Log(piece)

@@ -66,7 +66,7 @@ impl Decode for BackupCutRequest {
 }
 
 impl RequestRouter {
-    /// Has every shard's leader keep its state of one and the same instant. All nodes must run release 0.3 or later.
+    /// Has every shard's leader keep its state of one and the same instant.
     /// If the shards have leaders but do not pause together in time, the refusal is [`InflightLimitKind::Commits`].
     pub fn cut_all_shards(
         &self,

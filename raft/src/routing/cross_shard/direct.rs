@@ -24,8 +24,8 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rand::RngExt as _;
+use steadfast_codec::limits;
 use steadfast_codec::types::{Key, LeaderTerm, Revision, ShardId, Slot};
-use steadfast_codec::{Feature, limits};
 use steadfast_state::commands::cross_shard::shares::{Refusal, ShareResult, Shares};
 use steadfast_state::entry::direct::{DirectCommitId, DirectRole};
 use steadfast_state::entry::modifiers::RequestModifiers;
@@ -145,7 +145,7 @@ impl RequestRouter {
         let table = self.ctx.routing_table();
         let map = table.cluster_map();
         // Where every node has every shard, all commits sync on the same disks, and the coordinator's batches cost less.
-        if !map.release().has(Feature::DirectCommits) || map.nodes().len() <= map.replica_count() {
+        if map.nodes().len() <= map.replica_count() {
             return None;
         }
         let owner_of = |key: &[u8]| table.shard_for_slot(Slot::for_key_bytes(key)).expect("the map has shards");

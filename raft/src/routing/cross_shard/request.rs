@@ -27,7 +27,7 @@ use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::write::pacer::ProposalPacer;
 use crate::replica::write::propose::ProposalWithdrawalFlag;
-use crate::replica::write::script_runner::{ScriptTrial, TrialVerdict, can_answer_by_trial, yield_to_blocked_clients};
+use crate::replica::write::script_runner::{ScriptTrial, TrialVerdict, yield_to_blocked_clients};
 use crate::replica::write::tags::TermTag;
 use crate::routing::RequestRouter;
 use crate::routing::backoff::RetryBackoff;
@@ -95,7 +95,7 @@ impl ShardRequest for CrossShardWrite<'_> {
 }
 
 impl RequestRouter {
-    /// Runs a request on whichever shards it needs, exactly once. All nodes must run release 0.3 or later.
+    /// Runs a request on whichever shards it needs, exactly once.
     pub fn write_across_shards<'a>(
         &'a self,
         request: &'a WriteRequest,
@@ -279,7 +279,7 @@ impl RequestRouter {
         tag: TermTag,
         deadline: Instant,
     ) -> AttemptResult<(Option<WriteResult>, Duration)> {
-        let (is_answer, batch) = (can_answer_by_trial(&batch), Arc::new(batch));
+        let (is_answer, batch) = (batch.can_run_on_views(), Arc::new(batch));
         let mut hold_time = if is_answer { HOLD_TIME_MIN } else { Duration::ZERO };
         let mut backoff = RetryBackoff::new();
         while Instant::now() < deadline {

@@ -15,12 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use steadfast_codec::Feature;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::NamespaceTable;
-use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::mutant::Mutant;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -61,12 +59,12 @@ impl RequestRouter {
     ) -> BoxFuture<'a, Vec<Option<NamespaceTable>>> {
         Box::pin(async move {
             let routing = self.ctx.routing_table();
-            let namespaces = with_all_shares(routing.cluster_map(), namespaces);
+            let namespaces = Arc::new(namespaces.with_pinned_shares());
             let by_slots = |shard: ShardId| match routing.shard_record(shard).filter(|_| routing.has_resharded()) {
                 Some(record) => namespaces.with_fraction_of_quotas(record.slot_count(), Slot::COUNT.into()),
                 None => namespaces.with_fraction_of_quotas(1, routing.data_shards().len() as u64),
             };
-            if !divides_by_use(routing.cluster_map(), &namespaces) || Mutant::EditResetsShares.is_enabled() {
+            if !divides_by_use(&namespaces) || Mutant::EditResetsShares.is_enabled() {
                 return shards.iter().map(|shard| Some(by_slots(*shard))).collect();
             }
             // The copies need time too.
@@ -95,7 +93,7 @@ impl RequestRouter {
         Box::pin(async move {
             let mut tables = self.ctx.watch_routing_table();
             loop {
-                let has_quotas = tables.wait_for(|it| divides_by_use(it.cluster_map(), it.cluster_map().namespaces()));
+                let has_quotas = tables.wait_for(|it| divides_by_use(it.cluster_map().namespaces()));
                 has_quotas.await.map(drop).expect("the node keeps the sending end");
                 sleep(PASS_INTERVAL).await;
                 if !self.replicas.get(ShardId::META).is_some_and(|meta| self.replicas.is_confirmed_leader(&meta)) {
@@ -166,7 +164,7 @@ impl RequestRouter {
 
     async fn survey_all_quotas(&self) -> QuotaSurvey {
         let routing = self.ctx.routing_table();
-        let table = with_all_shares(routing.cluster_map(), routing.cluster_map().namespaces());
+        let table = Arc::new(routing.cluster_map().namespaces().with_pinned_shares());
         self.survey_quotas(table, routing.data_shards(), STEP_TIMEOUT).await.of_current_shards()
     }
 
@@ -233,12 +231,6 @@ impl RequestRouter {
     }
 }
 
-/// Returns the cluster's namespaces with all kinds of shares that its shards can have, each as large as its quota.
-fn with_all_shares(map: &ClusterMap, namespaces: &NamespaceTable) -> Arc<NamespaceTable> {
-    let has_feature = map.release().has(Feature::PinnedShares);
-    Arc::new(if has_feature { namespaces.with_pinned_shares() } else { namespaces.clone() })
-}
-
-fn divides_by_use(map: &ClusterMap, namespaces: &NamespaceTable) -> bool {
-    map.release().has(Feature::QuotaLoans) && namespaces.list().iter().any(|it| it.divided_quota_bytes().is_some())
+fn divides_by_use(namespaces: &NamespaceTable) -> bool {
+    namespaces.list().iter().any(|it| it.divided_quota_bytes().is_some())
 }

@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Value};
+use steadfast_codec::{Feature, limits};
 
 use super::CommandSpec;
 use super::number::{parse_float, parse_long_double};
@@ -120,7 +120,7 @@ impl ExpiryTime {
 
 impl<'a> RedisArgParser<'a> {
     pub(crate) fn new(operation: &'static CommandSpec, call: &'a RedisCall) -> Self {
-        let release = if call.db == Database::ZERO { ReleaseVersion::FIRST } else { ReleaseVersion::V0_3 };
+        let release = ReleaseVersion::FIRST;
         let (value_bytes_max, target) = (limits::LARGE_VALUE_BYTES_MAX, CommandTarget::Nothing);
         Self { operation, db: call.db, args: call.args.iter(), release, value_bytes_max, target }
     }
@@ -162,9 +162,9 @@ impl<'a> RedisArgParser<'a> {
         self.value_bytes_max
     }
 
-    /// Declares that `release` introduced the argument just parsed, so the call needs at least that release.
-    pub(crate) fn raise_required_release(&mut self, release: ReleaseVersion) {
-        self.release = self.release.max(release);
+    /// Declares that the argument just parsed is new, so that the call is refused until all nodes have `feature`.
+    pub(crate) fn require(&mut self, feature: Feature) {
+        self.release = self.release.max(feature.release());
     }
 
     pub(super) fn required_release(&self) -> ReleaseVersion {
@@ -176,19 +176,11 @@ impl<'a> RedisArgParser<'a> {
     }
 
     pub(crate) fn next_key(&mut self) -> Result<Key, Failure> {
-        let key = Key::new(self.db, self.next_bytes()?.clone())?;
-        if key.is_extended() {
-            self.raise_required_release(ReleaseVersion::V0_3);
-        }
-        Ok(key)
+        Ok(Key::new(self.db, self.next_bytes()?.clone())?)
     }
 
     pub(crate) fn next_db(&mut self) -> Result<Database, Failure> {
-        let db = parse_db(self.next_bytes()?)?;
-        if db != Database::ZERO {
-            self.raise_required_release(ReleaseVersion::V0_3);
-        }
-        Ok(db)
+        parse_db(self.next_bytes()?)
     }
 
     pub(crate) fn remaining_keys(&mut self) -> Result<Vec<Key>, Failure> {

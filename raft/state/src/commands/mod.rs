@@ -28,6 +28,7 @@ use steadfast_codec::types::{Database, Key, ReleaseVersion};
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 
 pub mod args;
 pub mod bloom;
@@ -69,20 +70,22 @@ use run::run_read_call;
 pub(crate) use run::{run_call, run_read_calls};
 use script::ScriptScratchKeyspace;
 
+use steadfast_codec::Feature;
+
 use crate::keyspace::Keyspace;
 
 macro_rules! operations {
-    ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {
+    ($(&$folder:ident :: $file:ident $(:: $name:ident)* $(if $feature:ident)?,)*) => {
         /// All operations. An operation's number is its position in this list, from 1.
         // A constant would be compiled anew, with all handlers, in each crate that reads it.
-        pub static OPERATIONS: &[&CommandSpec] = &[$($(&$folder::$file$(::$name)*,)*)*];
-        /// The release that added each of the `OPERATIONS`, in the same order.
-        const OPERATION_RELEASES: &[ReleaseVersion] = &[$($((ReleaseVersion::$release, stringify!($file)).0,)*)*];
+        pub static OPERATIONS: &[&CommandSpec] = &[$(&$folder::$file$(::$name)*,)*];
+        /// The feature that each of the `OPERATIONS` needs, if any, in the same order.
+        static OPERATION_FEATURES: &[&[Feature]] = &[$(&[$(Feature::$feature)?],)*];
     };
 }
 
-// New ones come last, under the release that will bring them.
-operations![V0_2: [
+// New ones come last. One that the previous release lacks names its feature: `&key::copy::COPY if CopyCommand,`.
+operations![
     &key::delete::DELPREFIX,
     &key::expire::EXPIRE,
     &key::expire::PEXPIRE,
@@ -288,7 +291,6 @@ operations![V0_2: [
     &eval::FCALL,
     &eval::FCALL_RO,
     &string::delifeq::DELIFEQ,
-], V0_3: [
     &key::rename::MOVE,
     &string::delex::DELEX,
     &string::delex::DIGEST,
@@ -309,21 +311,14 @@ operations![V0_2: [
     &string::memcached::MC_DEL,
     &string::memcached::MC_INCR,
     &string::memcached::MC_CLAIM,
-], V0_4: [
     &stream::read::XHASCONSUMER,
     &key::rename::SWAPDB,
-],];
+];
 
 /// The latest Redis release whose commands on the core types all exist in steadfast. Clients choose commands by it.
 pub const REDIS_VERSION: &str = "8.4.0";
 /// `REDIS_VERSION` as a number, with a byte for each part.
 pub const REDIS_VERSION_NUMBER: u32 = 0x0008_0400;
-
-/// Returns the version of Redis to report while all nodes run `release`, so that clients send nothing that is refused
-/// until an upgrade ends. A new cluster has no release at first, and then the latest.
-pub fn redis_version(release: ReleaseVersion) -> &'static str {
-    if release == ReleaseVersion::V0_2 { "7.0.15" } else { REDIS_VERSION }
-}
 
 /// Longest name of an operation.
 const NAME_BYTES_MAX: usize = 32;
@@ -547,9 +542,9 @@ impl<'a> Iterator for KeyArgs<'a> {
     }
 }
 
-/// Validates a call within the limits that all releases take.
+/// Validates a call within the limits that all settings allow.
 pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'static CommandSpec, Failure> {
-    validate_call_within(call, release, limits::RequestLimits::V0_2)
+    validate_call_within(call, release, limits::RequestLimits::LOWEST)
 }
 
 /// Validates a client's call, so that nothing is logged that would fail validation when it is applied, or that is not
@@ -586,10 +581,10 @@ pub fn validate_call_within(
         }
     })?;
     args.expect_end()?;
-    let added_in = OPERATION_RELEASES.get(usize::from(call.operation) - 1).unwrap_or(&ReleaseVersion::V0_3);
-    let needed = args.required_release().max(*added_in);
-    // Requests wait for 0.2 by themselves, since a new cluster begins without it.
-    if release.max(ReleaseVersion::V0_2) < needed {
+    let features = OPERATION_FEATURES.get(usize::from(call.operation) - 1).copied().unwrap_or_default();
+    features.iter().for_each(|feature| args.require(*feature));
+    let needed = args.required_release();
+    if release < needed {
         let why = format!(
             "this use of '{}' needs release {needed} on all nodes; finish the upgrade first",
             args.command_name()
@@ -646,9 +641,8 @@ impl RedisCall {
     /// Whether the call may touch a key that a commit across shards has locked. Every call is put to this test, be it a
     /// read, a write or a script's.
     pub(crate) fn is_locked_in(&self, keyspace: &Keyspace) -> bool {
-        // Release 0.3 has applied a `SORT` whatever its patterns named.
         let has_patterns = || {
-            keyspace.prepared_part().is_none_or(|part| ReleaseVersion::V0_4 <= part.release)
+            keyspace.prepared_part().is_none_or(|part| Rule::SortPatternsHeedLocks.holds_in(part.release))
                 && self.has_patterns_across_slots()
         };
         keyspace.has_locks()

@@ -6,10 +6,12 @@ use std::fmt;
 use steadfast_codec::types::ReleaseVersion;
 
 use crate::failure::Failure;
+use crate::rules::Rule;
 
 /// Adds decimal numbers. Unless one has very many digits, the sum is exact: 0.1 + 0.2 is 0.3.
 pub(crate) fn add_decimals(a: &[u8], b: &[u8], release: ReleaseVersion) -> Result<String, Failure> {
-    let parse = if release < ReleaseVersion::V0_6 { FixedDecimal::parse } else { FixedDecimal::parse_with_exponent };
+    let parse =
+        if !Rule::ExactExponents.holds_in(release) { FixedDecimal::parse } else { FixedDecimal::parse_with_exponent };
     if let (Some(a), Some(b)) = (parse(a), parse(b)) {
         return Ok(a.plus(b).to_string());
     }

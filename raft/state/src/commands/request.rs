@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::slice;
 
 use smallvec::SmallVec;
-use steadfast_codec::types::{Key, ReleaseVersion, Revision, Slot};
+use steadfast_codec::types::{Key, Revision, Slot};
 
 use super::key::lease::revoke_lease_for_missed_update;
 use super::run_call;
@@ -26,6 +26,7 @@ use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::undo::Savepoint;
 use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::limit;
+use crate::rules::Rule;
 
 impl WriteRequest {
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
@@ -75,7 +76,7 @@ impl WriteRequest {
         tested.chain(self.all_commands().filter_map(KeyCommand::key)).any(Key::is_extended)
     }
 
-    /// Whether the request is a transaction with keys of several slots, which needs release 0.3.
+    /// Whether the request is a transaction with keys of several slots.
     pub fn is_transaction_across_slots(&self) -> bool {
         let mut slots = self.keys().map(Slot::for_key_bytes);
         matches!(self.mode, Atomicity::Transaction { .. })
@@ -107,11 +108,9 @@ impl WriteRequest {
     }
 
     /// Returns the failure of a batch that the call at `position` has undone by `why`. A kill names the script if there
-    /// are several, so that a pipeline can send the others again. Nodes before 0.6 would send that one again too.
+    /// are several, so that a pipeline can send the others again.
     pub fn undone_at(&self, position: usize, why: &Failure) -> Failure {
-        let names_script = *why == limit::KILLED
-            && self.batch_options().is_some_and(|options| ReleaseVersion::V0_6 <= options.release)
-            && 1 < self.calls().filter(|call| call.as_script().is_some()).count();
+        let names_script = *why == limit::KILLED && 1 < self.calls().filter(|call| call.as_script().is_some()).count();
         if names_script { limit::killed_at(position) } else { why.clone() }
     }
 
@@ -171,9 +170,9 @@ impl BatchExecutionContext {
     pub(crate) fn result(&self, outcome: Result<Vec<RedisReply>, Failure>) -> WriteResult {
         match outcome {
             Ok(outputs) => WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output)),
-            // No release before 0.4 is sent these: the leader acts on them itself.
+            // These are in no log: the leader acts on them itself.
             Err(why) if matches!(why.kind(), FailureKind::Slow | FailureKind::Locked) => WriteResult::Undone(why),
-            Err(why) if self.release < ReleaseVersion::V0_4 => untyped::undone_as_reply(why, self),
+            Err(why) if !Rule::TypedUndoneResults.holds_in(self.release) => untyped::undone_as_reply(why, self),
             Err(why) => WriteResult::Undone(why),
         }
     }

@@ -16,6 +16,7 @@ use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::limit::TOO_MANY_VISITS;
+use crate::rules::Rule;
 use crate::values::map::{FieldMap, FieldPair};
 
 #[derive(Debug)]
@@ -36,7 +37,6 @@ impl CollectionScanArgs {
                 "MATCH" if 0 < args.remaining() => pattern = Some(args.next_bytes()?.clone()),
                 "COUNT" if 0 < args.remaining() => count = args.next_integer()?,
                 option if Some(option) == names_only => {
-                    args.raise_required_release(ReleaseVersion::V0_3);
                     with_values = false;
                 }
                 _ => return Err(SYNTAX_ERROR),
@@ -155,7 +155,10 @@ pub(crate) fn parse_random_member(
         let instead = "ask for fewer at once";
         let repeats =
             count.filter(|count| *count < 0 && 0 < len).map_or(0, |it| it.unsigned_abs().saturating_sub(len as u64));
-        if (view.context.repeats_max() as u64) < repeats && !view.is_paged() && ReleaseVersion::V0_5 <= view.release() {
+        if (view.context.repeats_max() as u64) < repeats
+            && !view.is_paged()
+            && view.follows(Rule::RandomRepeatsAreLimited)
+        {
             return Err(TOO_MANY_VISITS);
         }
         let drawn = view.seeded_rng().pick_indexes(count.unwrap_or(1), len, view.visit_budget())?;

@@ -13,6 +13,7 @@ use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout}
 
 use super::eviction::EvictionPolicy;
 use crate::failure::{Failure, FailureKind, QuotaNeed};
+use crate::rules::Rule;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceTable {
@@ -238,7 +239,7 @@ impl NamespaceViolation {
     /// Returns the failure of a logged call. Idempotency records hold its text, so earlier releases keep theirs.
     pub(crate) fn to_failure(&self, release: ReleaseVersion) -> Failure {
         let Self { limit, bytes_max, namespace, .. } = self;
-        if ReleaseVersion::V0_5 <= release || *limit != NamespaceLimit::Quota {
+        if Rule::QuotaErrorNamesWholeQuota.holds_in(release) || *limit != NamespaceLimit::Quota {
             return self.into();
         }
         let why = format!("the namespace {namespace} would exceed {bytes_max} bytes, this shard's share of its quota");

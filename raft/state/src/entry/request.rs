@@ -21,6 +21,8 @@ use super::increment::IncrementCommand;
 use super::modifiers::RequestModifiers;
 use super::session::{self, SessionCommand};
 
+use crate::rules::Rule;
+
 /// Commands that run in order and without interleaving if all conditions hold.
 ///
 /// What concerns a request as a whole, such as a lock's fencing token, belongs in its modifiers.
@@ -229,7 +231,7 @@ impl WriteRequest {
     /// Returns the release that the request names, whose rules its shard follows from then on.
     pub(crate) fn release(&self) -> Option<ReleaseVersion> {
         let named = self.batch_options().map(|options| options.release).or_else(|| self.as_session_command()?.release);
-        named.or_else(|| self.modifiers().has_slotted_record.then_some(ReleaseVersion::V0_5))
+        named.or_else(|| self.modifiers().has_slotted_record.then_some(Rule::SlottedIdempotencyRecords.release()))
     }
 
     /// Returns the batch's options mutably, if the request is a batch.

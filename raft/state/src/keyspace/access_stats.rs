@@ -25,6 +25,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::event::{KeyEffect, KeyEvent};
 use super::sketch::{COUNT_MAX, FrequencySketch, SketchDecayMode};
 use crate::entry::eviction::EvictionAlgorithm;
+use crate::rules::Rule;
 use crate::values::sequence::ItemSequence;
 
 /// How many counters the sketch that estimates key usage has for each stored key.
@@ -65,7 +66,7 @@ pub struct TrackedKeys {
 impl TrackedKeys {
     fn fifo_counters(self) -> usize {
         let most = self.count * FIFO_COUNTERS_PER_KEY;
-        if self.release < ReleaseVersion::V0_6 {
+        if !Rule::UsesAgeByRaisedCounts.holds_in(self.release) {
             return most;
         }
         let by_bytes = usize::try_from(self.bytes / BYTES_PER_FIFO_COUNTER).unwrap_or(most);
@@ -108,8 +109,11 @@ impl EvictionAccessStats {
             self.counts.raise_to(hash, if order == EvictionAlgorithm::Lru { COUNT_MAX } else { before + 1 });
             (uses, raised) = (uses + 1, raised + u64::from(before < COUNT_MAX));
         }
-        let (ticks, lru_decays) =
-            if keys.release < ReleaseVersion::V0_6 { (uses, LRU_DECAYS_BEFORE_0_6) } else { (raised, LRU_DECAYS) };
+        let (ticks, lru_decays) = if !Rule::UsesAgeByRaisedCounts.holds_in(keys.release) {
+            (uses, LRU_DECAYS_BEFORE_0_6)
+        } else {
+            (raised, LRU_DECAYS)
+        };
         let keys = aging_keys_min.max(keys.count as u64);
         match order {
             EvictionAlgorithm::Lfu => self.counts.age(ticks, keys * LFU_HALVING_USES, SketchDecayMode::Halve),

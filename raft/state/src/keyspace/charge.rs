@@ -9,6 +9,8 @@ use steadfast_codec::types::ReleaseVersion;
 
 use super::stored::StoredKeyValue;
 
+use crate::rules::Rule;
+
 /// What a key takes besides its name and value: its header, its place in the tree, and the allocator's rounding.
 pub const KEY_OVERHEAD_BYTES: u64 = 56;
 /// What a deadline takes in its key and in the index of deadlines.
@@ -42,7 +44,7 @@ impl Charge {
     }
 
     pub fn under(self, release: ReleaseVersion) -> u64 {
-        if release < ReleaseVersion::V0_6 { self.earlier } else { self.current }
+        if !Rule::ExactCharges.holds_in(release) { self.earlier } else { self.current }
     }
 
     /// Returns the highest charge of any release, which also covers the keys once they are unpacked.

@@ -11,10 +11,11 @@
 use std::ops::RangeInclusive;
 
 use steadfast_codec::DecodeError;
-use steadfast_codec::types::{ReleaseVersion, Slot};
+use steadfast_codec::types::Slot;
 
 use super::{Keyspace, KeyspaceWriteView};
 use crate::entry::session::routing_key;
+use crate::rules::Rule;
 use crate::values::sequence::{SequenceItemRef, SequenceIter};
 
 /// The checkpoint that every replicator writes before its first key.
@@ -78,8 +79,7 @@ impl Keyspace {
 
     /// Removes the checkpoints of whoever has held the cordon, which refuses their late requests from now on.
     pub(crate) fn remove_cordon_holders_checkpoints(&mut self) {
-        // A replica of release 0.4 keeps none.
-        let count = if self.release < ReleaseVersion::V0_5 {
+        let count = if !self.follows(Rule::LastingCheckpoints) {
             self.checkpoints.len()
         } else {
             self.checkpoints.search(&FIRST_LASTING.to_be_bytes()).0
@@ -111,6 +111,8 @@ impl KeyspaceWriteView<'_> {
 
 #[cfg(test)]
 mod tests {
+    use steadfast_codec::types::ReleaseVersion;
+
     use super::*;
 
     #[test]

@@ -9,10 +9,11 @@
 
 use std::borrow::Cow;
 
-use steadfast_codec::types::{Key, ReleaseVersion, Revision};
+use steadfast_codec::types::{Key, Revision};
 
 use super::{AppliedKeyChanges, KeyspaceWriteView};
 use crate::keyspace::stored::StoredKeyValue;
+use crate::rules::Rule;
 
 /// Begins a key's notification channel, `__keyspace@0__:key`, whose messages are event names.
 pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@";
@@ -69,7 +70,7 @@ impl KeyspaceWriteView<'_> {
     /// Sets the [notifications](KeyEvent::notifications) of the change that this command has just made, if any.
     pub(crate) fn announce_as(&mut self, notifications: &str) {
         if self.changed
-            && ReleaseVersion::V0_6 <= self.release()
+            && self.follows(Rule::EventsNameNotifications)
             && let Some(event) = self.changes.events.last_mut()
         {
             event.operation = format!("{}:{notifications}", self.operation).into();

@@ -1,10 +1,11 @@
 //! The removal of keys and hash fields whose deadlines have passed.
 
-use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
+use steadfast_codec::types::{LogTime, Revision};
 
 use super::event::{FIELD_EXPIRY, KeyEffect, KeyEvent};
 use super::stored::StoredKeyValue;
 use super::{AppliedKeyChanges, Keyspace, UpdateOutcome};
+use crate::rules::Rule;
 use crate::values::hash::Hash;
 
 impl Keyspace {
@@ -62,12 +63,12 @@ impl Keyspace {
             let stored = self.stored.get(key.sort_key()).expect("the index holds what is stored");
             changes.keep_earlier_version(|| Some(stored));
             let (mut revision, owner) = (stored.revision(), stored.owner());
-            if ReleaseVersion::V0_3 <= self.release {
+            if self.follows(Rule::FieldExpiryRaisesRevision) {
                 // The key stays and its content changes: `WATCH` and ETags must tell.
                 revision = Revision(self.applied.0 + 1);
                 self.applied = revision;
             }
-            if ReleaseVersion::V0_6 <= self.release {
+            if self.follows(Rule::FieldExpiryIsRecorded) {
                 self.removals.record_field_expiry(key.sort_key(), revision);
             }
             let ended = self.update_collection_in_place(&key, revision, owner, |hash: &mut Hash| {

@@ -5,12 +5,13 @@
 //! keys as ever, and watchers hear of that.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{LogTime, ReleaseVersion};
+use steadfast_codec::types::LogTime;
 
 use super::event::{FIELD_EXPIRY, KeyEffect, KeyEvent, SESSION_END};
 use super::stored::StoredKeyValue;
 use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::idempotency::IdempotencyTable;
+use crate::rules::Rule;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Following {
@@ -63,7 +64,7 @@ impl Keyspace {
     /// Records events for the keys and fields that have become overdue after `since`. If they are too many to visit, the
     /// changes are incomplete instead.
     pub(super) fn report_overdue(&self, since: LogTime, changes: &mut AppliedKeyChanges) {
-        if self.release < ReleaseVersion::V0_5 || self.now <= since {
+        if !self.follows(Rule::OverdueKeysAreReported) || self.now <= since {
             return;
         }
         let is_due = |due: &&StoredKeyValue| due.deadline() <= Some(self.now);
@@ -93,7 +94,7 @@ impl KeyspaceWriteView<'_> {
     /// Returns the time that a write records as its own. In a replay, that is when it has arrived.
     pub(crate) fn time_of_arrival(&self) -> LogTime {
         match self.keyspace.following {
-            Following::Replaying(now) if ReleaseVersion::V0_5 <= self.release() => now,
+            Following::Replaying(now) if self.follows(Rule::ReplayRecordsArrivalTime) => now,
             Following::Replaying(_) | Following::Idle | Following::Off => self.now(),
         }
     }
@@ -101,7 +102,7 @@ impl KeyspaceWriteView<'_> {
     /// Drops the sessions, locks and idempotency records of the cluster's own clients, and wakes whoever waits for them.
     /// Since 0.6, the sessions' ephemeral keys go too: a cluster that hands over to its standby keeps its other keys.
     pub(crate) fn forget_clients(&mut self) {
-        if ReleaseVersion::V0_6 <= self.release() {
+        if self.follows(Rule::FollowingDropsEphemeralKeys) {
             self.set_event_name(SESSION_END);
             for key in self.keyspace.ephemeral_keys() {
                 // The cordon has waited for the clients' commits. A later part must still find its keys as they were.

@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::types::{LogTime, ReleaseVersion, Slot};
+use steadfast_codec::types::{LogTime, Slot};
 
 use super::Keyspace;
 use super::difference::KeyDifference;
@@ -16,6 +16,7 @@ use super::tree::KeyTreeNode;
 use crate::entry::namespace::NamespaceTable;
 use crate::entry::session;
 use crate::idempotency::IdempotencyTable;
+use crate::rules::Rule;
 
 /// A parent of a split or merge, as one of its children sees it.
 #[derive(Clone, Copy, Debug)]
@@ -167,7 +168,7 @@ impl Keyspace {
         let used = sum(&|it| it.keyspace.namespaces.share_usage_bytes(index));
         let (own_slots, all_slots) = (Slot::count_in(slots), sum(&|it| Slot::count_in(it.slots)));
         let own = self.namespaces.share_usage_bytes(index);
-        if ReleaseVersion::V0_5 <= self.release && self.namespaces.settings.share_overlaps(index) {
+        if self.follows(Rule::ChildrenKeepOverlappingShares) && self.namespaces.settings.share_overlaps(index) {
             return quota.max(own);
         }
         match quota.checked_sub(used) {

@@ -38,6 +38,7 @@ use crate::entry::session::SessionId;
 use crate::entry::two_phase::PartHeader;
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::idempotency::IdempotencyTable;
+use crate::rules::Rule;
 use crate::sessions::SessionTable;
 use crate::values::collection::{Collection, KeyContent, ValueType};
 use crate::values::sequence::ItemSequence;
@@ -192,13 +193,18 @@ impl Keyspace {
         self.release
     }
 
+    #[inline]
+    pub(crate) fn follows(&self, rule: Rule) -> bool {
+        rule.holds_in(self.release)
+    }
+
     /// Follows the rules of `release` from now on, unless it is an earlier one.
     pub(crate) fn upgrade_release(&mut self, release: ReleaseVersion) {
         // Earlier releases are not in the log, so only the leader would see them.
-        if release < ReleaseVersion::V0_3 {
+        if !Rule::NamedReleases.holds_in(release) {
             return;
         }
-        if self.release < ReleaseVersion::V0_3 {
+        if !self.follows(Rule::RemovalsAreRecorded) {
             self.removals = RemovedKeyTable::with_floor(self.applied);
         }
         self.release = self.release.max(release);
@@ -268,7 +274,7 @@ impl Keyspace {
 
     /// Returns the part of [`Self::bytes`] that the keys are charged for having deadlines.
     pub(crate) fn deadline_bytes(&self) -> u64 {
-        if self.release < ReleaseVersion::V0_6 { 0 } else { DEADLINE_OVERHEAD_BYTES * self.deadlines.len() as u64 }
+        if !self.follows(Rule::ExactCharges) { 0 } else { DEADLINE_OVERHEAD_BYTES * self.deadlines.len() as u64 }
     }
 
     /// Returns the [highest](Charge::highest) charge of all keys.
@@ -401,8 +407,9 @@ impl Keyspace {
         let removed = self.stored.remove(sort_key)?;
         self.drop_accounting_and_deadlines(&removed);
         // Nobody watches staging keys, and those of an import would push out what its repeat needs to know.
-        let is_staging = ReleaseVersion::V0_6 <= self.release && removed.key().starts_with(STAGING_PREFIX.as_bytes());
-        if ReleaseVersion::V0_3 <= self.release && !is_staging {
+        let is_staging =
+            self.follows(Rule::StagingRemovalsAreForgotten) && removed.key().starts_with(STAGING_PREFIX.as_bytes());
+        if self.follows(Rule::RemovalsAreRecorded) && !is_staging {
             self.removals.record(sort_key, removed.revision());
         }
         Some(removed)
@@ -561,6 +568,10 @@ impl KeyspaceWriteView<'_> {
         self.keyspace.release
     }
 
+    pub(crate) fn follows(&self, rule: Rule) -> bool {
+        self.keyspace.follows(rule)
+    }
+
     pub(crate) fn value_bytes_max(&self) -> usize {
         self.context.value_bytes_max
     }
@@ -672,7 +683,7 @@ impl KeyspaceWriteView<'_> {
                 let deadline = self.deadline_or_default(key, deadline);
                 let revision = self.mark_changed(key);
                 let collection =
-                    if self.release() < ReleaseVersion::V0_4 { collection.without_order() } else { collection };
+                    if !self.follows(Rule::HashesKeepOrder) { collection.without_order() } else { collection };
                 self.store_and_emit_event(key, StoredKeyValue::from_collection(key, collection, revision, deadline));
             }
         }

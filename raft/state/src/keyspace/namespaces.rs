@@ -20,6 +20,7 @@ use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionPolicy};
 use crate::entry::namespace::{NamespaceConfig, NamespaceTable};
 use crate::keyspace::usage::{KeyTotals, StoredTotals};
+use crate::rules::Rule;
 use crate::values::collection::KeyContent;
 
 /// Minimum key count assumed when aging a namespace's counters. It may have very few keys in a shard.
@@ -102,14 +103,14 @@ impl ShardNamespaces {
         self.evictable_over_quota_indexes().map(|index| self.usage(index).bytes - quota(index)).sum()
     }
 
-    /// Whether the namespace at `index` needs access stats: its policy uses them, and it is over half full. Since 0.5,
-    /// a share does not tell how full a namespace is.
+    /// Whether the namespace at `index` needs access stats: its policy uses them, and it has a quota. A share of a
+    /// quota does not tell how full a namespace is, which only the old rule assumed.
     pub fn needs_access_stats_now(&self, index: usize) -> bool {
         self.settings.list().get(index).is_some_and(|it| {
             it.eviction_policy_at_quota().needs_access_stats()
-                && it
-                    .quota_bytes
-                    .is_some_and(|quota| ReleaseVersion::V0_5 <= self.release || quota / 2 < self.usage(index).bytes)
+                && it.quota_bytes.is_some_and(|quota| {
+                    Rule::NamespacesAlwaysCountUses.holds_in(self.release) || quota / 2 < self.usage(index).bytes
+                })
         })
     }
 
@@ -262,7 +263,7 @@ impl KeyspaceWriteView<'_> {
     /// Overwrites a key with a value of any type. As with `SET`, the default deadline applies even if the key had none.
     pub(crate) fn replace_content(&mut self, key: &Key, content: KeyContent, deadline: Option<LogTime>) {
         let deadline =
-            deadline.or_else(|| self.default_deadline(key).filter(|_| ReleaseVersion::V0_5 <= self.release()));
+            deadline.or_else(|| self.default_deadline(key).filter(|_| self.follows(Rule::ReplacedKeyGetsDefaultTtl)));
         self.put_content(key, content, deadline);
     }
 

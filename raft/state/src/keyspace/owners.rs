@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use steadfast_codec::types::{Key, ReleaseVersion};
+use steadfast_codec::types::Key;
 
 use super::tree::KeyTreeNode;
 use super::{AppliedKeyChanges, Keyspace};
 use crate::entry::call::RedisCall;
 use crate::entry::session::SessionId;
 use crate::keyspace::stored::StoredKeyValue;
+use crate::rules::Rule;
 
 /// A write that is running on behalf of a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,7 +60,7 @@ impl Keyspace {
     ) -> T {
         let first = changes.keys.len();
         let is_foreign = |key: &Key| self.get(key).and_then(StoredKeyValue::owner) != Some(session);
-        let sources = calls.flat_map(sources_of_items).filter(|_| ReleaseVersion::V0_6 <= self.release);
+        let sources = calls.flat_map(sources_of_items).filter(|_| self.follows(Rule::TakingItemsKeepsOwner));
         self.session_write = Some(SessionWrite { foreign_sources: sources.filter(is_foreign).collect() });
         let result = write(self, changes);
         let SessionWrite { foreign_sources } = self.session_write.take().unwrap_or_default();

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion};
+use steadfast_codec::types::{Database, Key, LogTime};
 use steadfast_codec::{SlotSet, limits};
 
 use super::field_deadlines::FieldDeadlineIndex;
@@ -13,6 +13,7 @@ use super::{Keyspace, KeyspaceReadView, KeyspaceWriteView};
 use crate::failure::Failure;
 use crate::keyspace::stored::{STAGING_PREFIX, StoredKeyValue};
 use crate::keyspace::tree::{KeyTree, KeyTreeIter};
+use crate::rules::Rule;
 use crate::values::collection::KeyContent;
 
 /// Returns up to `count_max` entries of an index of deadlines that have passed.
@@ -135,7 +136,7 @@ impl KeyspaceWriteView<'_> {
         let (existing, _) = self.keyspace.count_existing(db, prefix, usize::MAX);
         self.mark_any_key_changed();
         let stored = self.keyspace.remove_prefix(db, prefix);
-        if self.release() < ReleaseVersion::V0_6 { stored } else { existing }
+        if !self.follows(Rule::OnlyListedKeysCount) { stored } else { existing }
     }
 
     /// Removes the keys with `prefix` that lie in `slots`, and returns their number. Watchers get events only if there
@@ -180,19 +181,19 @@ impl KeyspaceWriteView<'_> {
         let before = self.keyspace.clone();
         let totals = before.db_totals(one) + before.db_totals(other);
         // Keys that have expired are still stored in the copy on which a swap across shards runs.
-        let is_old = before.release < ReleaseVersion::V0_6;
+        let is_old = !before.follows(Rule::OnlyListedKeysCount);
         let has_keys = |db| before.iter_prefix(db, b"", b"").any(|it| is_old || it.is_unexpired_at(before.now));
         if one == other || !(has_keys(one) || has_keys(other)) {
             return Ok(());
         }
         // Redis would swap them, so the rest of a transaction counts on that, and must be undone.
         let refusal = |why: &'static str| {
-            if before.release < ReleaseVersion::V0_5 { why.into() } else { Failure::limit_exceeded(why) }
+            if !before.follows(Rule::RefusedSwapUndoesTransaction) { why.into() } else { Failure::limit_exceeded(why) }
         };
         if 0 < totals.ephemeral_keys {
             return Err(refusal("these databases have ephemeral keys, which cannot change their database"));
         }
-        let has_limits = !before.is_following() || before.release < ReleaseVersion::V0_5;
+        let has_limits = !before.is_following() || !before.follows(Rule::RefusedSwapUndoesTransaction);
         if has_limits && !before.namespaces.is_empty() && [one, other].contains(&Database::ZERO) {
             return Err(refusal("database 0 has namespaces, whose limits the other's keys have not passed"));
         }
@@ -233,11 +234,11 @@ impl KeyspaceReadView<'_> {
     /// Returns a key of `db` that listings show, chosen by `number`. `None`: there is none, or that one has expired.
     pub(crate) fn random_key(&self, db: Database, number: u64) -> Option<&StoredKeyValue> {
         let tree = &self.keyspace.stored;
-        let chosen = if self.keyspace.release < ReleaseVersion::V0_3 && self.len(db) == tree.len() {
+        let chosen = if !self.keyspace.follows(Rule::RandomKeyByRank) && self.len(db) == tree.len() {
             tree.pick_random(number)
         } else {
             // The staging keys are adjacent, so the draw steps over them. Earlier releases draw them too.
-            let (staging, is_old) = (STAGING_PREFIX.as_bytes(), self.release() < ReleaseVersion::V0_6);
+            let (staging, is_old) = (STAGING_PREFIX.as_bytes(), !self.follows(Rule::OnlyListedKeysCount));
             let staged = if is_old { 0 } else { self.keyspace.prefix_totals(db, staging).keys };
             let rank = number.checked_rem((self.len(db) - staged) as u64)?;
             let rank_of = |name: &[u8]| tree.totals_of_keys_before(&db.sort_key(name)).keys;

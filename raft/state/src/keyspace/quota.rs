@@ -6,8 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use steadfast_codec::Feature;
-use steadfast_codec::types::{Key, ReleaseVersion, Slot};
+use steadfast_codec::types::{Key, Slot};
 
 use super::charge::Charge;
 use super::undo::Savepoint;
@@ -16,6 +15,7 @@ use crate::entry::namespace::{NamespaceLimit, NamespaceViolation};
 use crate::failure::QuotaNeed;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::usage::{KeyTotals, StoredTotals};
+use crate::rules::Rule;
 
 #[derive(Default)]
 struct NamespaceDelta<'a> {
@@ -68,9 +68,9 @@ impl Keyspace {
             namespace: settings.list()[index].name.clone(),
             need: None,
         };
-        // Releases up to 0.5 never refuse a miss lease.
         let counts = |stored: &StoredKeyValue| {
-            stored.is_unexpired_at(self.now) && (ReleaseVersion::V0_6 <= self.release || !stored.is_miss_lease())
+            stored.is_unexpired_at(self.now)
+                && (self.follows(Rule::MissLeasesCountAgainstQuota) || !stored.is_miss_lease())
         };
         let mut deltas = BTreeMap::<usize, NamespaceDelta<'_>>::new();
         for (key, before) in &checkpoint.undo.stored {
@@ -122,7 +122,7 @@ impl Keyspace {
             let share_bytes = pinned(usage - written) + added_bytes;
             (grows && quota < share_bytes).then(|| {
                 // Only batches tell a shard the release, but shares for pinned keys imply it.
-                let may_borrow = lends && (self.release.has(Feature::QuotaNeeds) || settings.has_pinned_shares());
+                let may_borrow = lends && (self.follows(Rule::QuotaNeeds) || settings.has_pinned_shares());
                 let need = may_borrow.then(|| QuotaNeed { slot: Slot::for_key_bytes(key), share_bytes });
                 NamespaceViolation { need, ..violation(index, NamespaceLimit::Quota, quota) }
             })

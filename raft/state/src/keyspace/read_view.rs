@@ -10,6 +10,7 @@ use super::stored::{FromStoredValue, StoredKeyValue, StoredString};
 use super::{Keyspace, check_type};
 use crate::context::{CommandContext, ItemVisitBudget, ReplyBudget, SeededRng};
 use crate::failure::Failure;
+use crate::rules::Rule;
 use crate::values::map::ORDERED_NAMES_MAX;
 use crate::values::range::{ItemForm, ItemRange};
 
@@ -77,6 +78,10 @@ impl<'a> KeyspaceReadView<'a> {
 
     pub(crate) fn release(&self) -> ReleaseVersion {
         self.keyspace.release
+    }
+
+    pub(crate) fn follows(&self, rule: Rule) -> bool {
+        self.keyspace.follows(rule)
     }
 
     /// Looks a key up for a client. Call it once for each time that the command names the key.

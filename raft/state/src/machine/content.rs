@@ -67,6 +67,7 @@ use crate::keyspace::sketch::{FrequencySketch, SketchPage};
 use crate::keyspace::sorted::SortedItems;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{Keyspace, tree};
+use crate::rules::Rule;
 use crate::values::collection::{Collection, CollectionItems, StoredType, ValueType};
 use crate::values::sequence;
 
@@ -192,14 +193,15 @@ impl ShardStateMachine {
         let has_tables = !keyspace.sessions.is_unused()
             || 0 < keyspace.idempotency.encoded_records().len()
             || 0 < keyspace.probe_counter;
-        if meta.needs_version_11() && ReleaseVersion::V0_6 <= reader {
+        if meta.needs_version_11() && Rule::ExtendedClusterMap.holds_in(reader) {
             CONTENT_VERSION
-        } else if 0 < meta.restore_cordon().number || ReleaseVersion::V0_4 <= keyspace.release().max(meta.release()) {
+        } else if 0 < meta.restore_cordon().number
+            || Rule::ReshardsAndDirectCommits.holds_in(keyspace.release().max(meta.recorded_release()))
+        {
             CONTENT_VERSION_RESHARDS
         } else if has_tables || meta.needs_version_9() {
             CONTENT_VERSION_SESSIONS
-        } else if ReleaseVersion::V0_3 <= keyspace.release() || !self.uploads.is_empty() || !self.two_phase.is_unused()
-        {
+        } else if keyspace.follows(Rule::NamedReleases) || !self.uploads.is_empty() || !self.two_phase.is_unused() {
             CONTENT_VERSION_TWO_PHASE
         } else if self.all_access_stats().any(EvictionAccessStats::has_s3_fifo_state) {
             CONTENT_VERSION_QUEUES
@@ -209,7 +211,7 @@ impl ShardStateMachine {
             || !keyspace.access_stats().counts.pages().is_empty()
         {
             CONTENT_VERSION_EVICTING
-        } else if meta.release() == ReleaseVersion::FIRST && !keyspace.has_collections() {
+        } else if meta.recorded_release() == ReleaseVersion::FIRST && !keyspace.has_collections() {
             CONTENT_VERSION_FIRST
         } else {
             CONTENT_VERSION_TYPED

@@ -21,6 +21,7 @@ use crate::entry::direct::{DirectCommitId, DirectRole, DirectStep};
 use crate::entry::reply::LogCommandResult;
 use crate::entry::request::WriteRequest;
 use crate::keyspace::AppliedKeyChanges;
+use crate::rules::Rule;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DirectCommits {
@@ -94,7 +95,7 @@ impl ShardStateMachine {
         changes: &mut AppliedKeyChanges,
     ) -> LogCommandResult {
         // No earlier snapshot format has direct commits.
-        self.keyspace.upgrade_release(ReleaseVersion::V0_4);
+        self.keyspace.upgrade_release(Rule::ReshardsAndDirectCommits.release());
         if let DirectRole::Decision { id, finished, .. } = role {
             self.forget_decisions(finished.iter().map(|sequence| DirectCommitId { sequence: *sequence, ..*id }));
         }
@@ -150,7 +151,7 @@ impl ShardStateMachine {
             DirectStep::Forget(ids) => self.forget_decisions(ids.iter().copied()),
             DirectStep::Resolve(id) if self.direct.decisions.contains_key(id) => {}
             DirectStep::Resolve(id) => {
-                self.keyspace.upgrade_release(ReleaseVersion::V0_4);
+                self.keyspace.upgrade_release(Rule::ReshardsAndDirectCommits.release());
                 let latest = Arc::make_mut(&mut self.direct.refused_up_to).entry(id.node).or_insert(*id);
                 *latest = (*latest).max(*id);
                 return false;

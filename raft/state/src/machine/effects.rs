@@ -15,7 +15,7 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::types::{Revision, Slot};
+use steadfast_codec::types::{ReleaseVersion, Revision, Slot};
 use steadfast_codec::{Encode, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -151,9 +151,11 @@ impl ShardStateMachine {
         run: &mut ScriptRunnerFn<'_>,
         lookups: &mut KeyLookups,
     ) -> (WriteRequest, LogCommandResult) {
+        // The sender's cluster map may lag, and a script's writes follow the rules of no earlier release.
+        let release = options.release.max(ReleaseVersion::PREVIOUS);
         let instead = |calls: Vec<RedisCall>| {
             let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
-            let BatchExecutionContext { release, item_bytes_min, visits_max, value_bytes_max, seed, .. } = *options;
+            let BatchExecutionContext { item_bytes_min, visits_max, value_bytes_max, seed, .. } = *options;
             let options = BatchExecutionContext {
                 release,
                 output_bytes_max,
@@ -165,7 +167,7 @@ impl ShardStateMachine {
             };
             WriteRequest::batch(Vec::new(), calls, options)
         };
-        self.keyspace.upgrade_release(options.release);
+        self.keyspace.upgrade_release(release);
         if self.is_write_blocked(batch) {
             return (instead(Vec::new()), LogCommandResult::Locked);
         }

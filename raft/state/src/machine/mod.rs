@@ -52,6 +52,7 @@ use crate::keyspace::namespaces::ShardNamespaces;
 pub use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{AppliedKeyChanges, Keyspace};
 use crate::relocation::{RelocationCursor, RelocationStep, Relocator};
+use crate::rules::Rule;
 use crate::sessions::SessionTable;
 
 pub mod changes;
@@ -217,8 +218,8 @@ impl ShardStateMachine {
     /// Returns the highest revision that none of an entry's writes has. The writes of a prepared part got theirs when
     /// the part was prepared, so they lie below the shard's present revision.
     fn revision_before_writes_of(&self, entry: &TimestampedLogCommands) -> Revision {
-        // Release 0.3 did not count a part's writes, and its entries must evict the keys that they evicted then.
-        let coordinated = self.part_applied_by(entry).filter(|part| ReleaseVersion::V0_4 <= part.release);
+        let coordinated =
+            self.part_applied_by(entry).filter(|part| Rule::EvictionSparesPreparedWrites.holds_in(part.release));
         let finished = entry.commands.iter().filter_map(LogCommand::finished_part);
         let direct = finished.filter(|id| matches!(id, PartId::Direct(_))).filter_map(|id| self.revision_before(id));
         direct.fold(coordinated.map_or(self.revision(), |part| part.revision_before), Revision::min)
@@ -466,9 +467,9 @@ impl ShardStateMachine {
         // A new release's rules begin at an entry, so that all replicas change over at the same point.
         if let Some(release) = request.release() {
             self.keyspace.upgrade_release(release);
-        } else if self.keyspace.release() < ReleaseVersion::V0_3 && request.has_extended_key() {
+        } else if !self.keyspace.follows(Rule::ExtendedKeys) && request.has_extended_key() {
             // Such a request names no release, and no earlier snapshot format holds such a key.
-            self.keyspace.upgrade_release(ReleaseVersion::V0_3);
+            self.keyspace.upgrade_release(Rule::ExtendedKeys.release());
         }
 
         // The router went by its copy of the slot map, which may be outdated. Only the state knows what it owns.
@@ -589,14 +590,14 @@ impl ShardStateMachine {
             self.keyspace.raise_revision(*floor);
         }
         if let MetaCommand::AlignedSeal { .. } | MetaCommand::QuotaShares(_) = command {
-            self.keyspace.upgrade_release(ReleaseVersion::V0_5);
+            self.keyspace.upgrade_release(Rule::AlignedSealsAndQuotaLoans.release());
         }
         if let MetaCommand::AlignedSeal { clock_lag_ms, .. } = command {
             self.keyspace.move_clock_forward(*clock_lag_ms);
         }
         if let Some(seal) = command.as_seal() {
             // No earlier snapshot format has the seal, nor what the children inherit.
-            self.keyspace.upgrade_release(ReleaseVersion::V0_4);
+            self.keyspace.upgrade_release(Rule::ReshardsAndDirectCommits.release());
             self.seal = Some(seal);
         }
         let changed = self.meta.is_changed_by(command);

@@ -7,12 +7,11 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::types::ReleaseVersion;
-
 use super::ShardStateMachine;
 use crate::entry::call::RedisCall;
 use crate::entry::meta::{MetaCommand, RestoreCordon, RestoreRefusal};
 use crate::entry::request::{KeyCommand, WriteRequest};
+use crate::rules::Rule;
 
 impl ShardStateMachine {
     pub fn restore_cordon(&self) -> RestoreCordon {
@@ -48,7 +47,8 @@ impl ShardStateMachine {
             return self.restore_cordon().admit(Some(*attempt)).map(|()| &**command);
         }
         let cordon = self.restore_cordon();
-        let guards_settings = cordon.is_restoring() || ReleaseVersion::V0_6 <= self.meta.release();
+        let guards_settings =
+            cordon.is_restoring() || Rule::FollowingGuardsSettings.holds_in(self.meta.recorded_release());
         let is_cordoned_off = command.is_setting() && guards_settings
             || matches!(command, MetaCommand::ScheduleFlush(_) | MetaCommand::Restore(_));
         // A data shard only gets copies of what shard 0 has admitted.

@@ -22,6 +22,7 @@ use crate::entry::session::{
     LockSummary, SessionCommand, SessionError, SessionId, SessionInfo, SessionOperation, SessionQuery, SessionResult,
     lock_wakeup_key, session_wakeup_key,
 };
+use crate::rules::Rule;
 
 pub(crate) mod records;
 
@@ -220,7 +221,7 @@ impl SessionTable {
 
     /// Checks that a user may add to the table. The more a user has, the more room must be left for the others.
     fn check_room(&self, user: &str, release: ReleaseVersion) -> Result<(), SessionError> {
-        let has_room = if release < ReleaseVersion::V0_4 {
+        let has_room = if !Rule::SessionRoomPerUser.holds_in(release) {
             self.records.bytes() < limits::USER_SESSIONS_BYTES_MAX
         } else {
             let free_bytes = limits::SESSION_TABLE_BYTES_MAX.saturating_sub(self.records.bytes());
@@ -363,7 +364,7 @@ impl SessionTable {
         if (claim.permits, &claim.value) != (request.permits, &request.value) {
             return Err(SessionError::OtherClaim);
         }
-        if ReleaseVersion::V0_4 <= release {
+        if Rule::ClaimsCountRequests.holds_in(release) {
             self.records.set_repeats(claim.token, self.records.repeats(claim.token) + 1);
         }
         Ok(())

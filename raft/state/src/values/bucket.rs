@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use steadfast_codec::types::{LogTime, ReleaseVersion, Value, ValueMetadata};
 
+use crate::rules::Rule;
+
 pub(crate) const NS_PER_MS: u64 = 1_000_000;
 
 /// The flags that tell a bucket from other strings, since its time must move with its shard's clock. Its expiry time
@@ -10,7 +12,7 @@ pub(crate) const NS_PER_MS: u64 = 1_000_000;
 pub const BUCKET_FLAGS: u32 = u32::from_be_bytes(*b"rate");
 
 pub(crate) fn encode(full_at_ns: u64, release: ReleaseVersion) -> Value {
-    let flags = if release < ReleaseVersion::V0_6 { 0 } else { BUCKET_FLAGS };
+    let flags = if !Rule::BucketsAreMarked.holds_in(release) { 0 } else { BUCKET_FLAGS };
     let value = Value::try_from(Bytes::from(full_at_ns.to_string())).expect("a number is short");
     value.with_metadata(ValueMetadata { flags, ..ValueMetadata::default() })
 }

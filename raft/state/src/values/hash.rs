@@ -10,6 +10,7 @@ use steadfast_codec::types::{LogTime, ReleaseVersion};
 
 use super::map::{FieldMap, FieldPair, ORDERED_NAMES_MAX};
 use super::sequence::SequenceItemRef;
+use crate::rules::Rule;
 use crate::values::zset::SortedSet;
 
 /// The latest field deadline that Redis allows.
@@ -62,7 +63,7 @@ impl Hash {
 
     /// Forgets the order if `release` kept none for so many fields.
     pub(crate) fn limit_order_to(&mut self, release: ReleaseVersion) {
-        if release < ReleaseVersion::V0_5 && ORDERED_NAMES_MAX < self.len() {
+        if !Rule::LargerHashesKeepOrder.holds_in(release) && ORDERED_NAMES_MAX < self.len() {
             self.forget_order();
         }
     }

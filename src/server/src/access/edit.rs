@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::{Feature, limits};
+use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_service::Node;
 use steadfast_state::entry::access::{RolePermissions, SecretHash, UserDirectory, UserRecord, UserToken};
@@ -53,8 +53,6 @@ pub(crate) enum AclUserEdit {
     ResetForImport,
     /// Changes what the user is granted besides its roles.
     EditGrant(Box<dyn Fn(&mut RolePermissions) + Send + Sync>),
-    /// `EditGrant` for a rule that allows or denies a subcommand, which nodes of earlier releases would ignore.
-    AddSubcommandRule(Box<dyn Fn(&mut RolePermissions) + Send + Sync>),
 }
 
 /// Why a change failed or has an unknown outcome.
@@ -70,18 +68,6 @@ pub(crate) enum AclChangeError {
     Request(#[from] RequestError),
 }
 
-impl AclChange<'_> {
-    fn is_of_redis_logins(&self) -> bool {
-        let Self::SetUser { name, edits, .. } = self else { return false };
-        *name == DEFAULT_USER || edits.iter().any(|it| matches!(it, AclUserEdit::AddDigest(_)))
-    }
-
-    fn adds_subcommand_rule(&self) -> bool {
-        let Self::SetUser { edits, .. } = self else { return false };
-        edits.iter().any(|it| matches!(it, AclUserEdit::AddSubcommandRule(_)))
-    }
-}
-
 impl Authenticator {
     /// Applies a change cluster-wide and returns the result.
     pub(crate) async fn change_acl(
@@ -95,12 +81,6 @@ impl Authenticator {
             // Check against the latest users: the node that authenticated the caller may be behind.
             let permission = CommandPermission::new("ACL", AclCategory::Admin, RequiredAccess::Admin);
             node.authorize(|rights| rights.check_access(&permission, [])).map_err(RequestError::from)?;
-            if edit.is_of_redis_logins() {
-                node.require(Feature::RedisLogins, deadline).await?;
-            }
-            if edit.adds_subcommand_rule() {
-                node.require(Feature::SubcommandRules, deadline).await?;
-            }
             let mut users = UserDirectory::clone(&before);
             self.apply_change(edit, &mut users, node.wall_ms()).await?;
             validate_users(&users)?;
@@ -202,9 +182,7 @@ impl Authenticator {
             AclUserEdit::Reset | AclUserEdit::ResetForImport => {
                 *user = UserRecord { id: user.id, salt: user.salt, ..UserRecord::default() }
             }
-            AclUserEdit::EditGrant(change) | AclUserEdit::AddSubcommandRule(change) => {
-                change(Arc::make_mut(&mut user.direct_grant));
-            }
+            AclUserEdit::EditGrant(change) => change(Arc::make_mut(&mut user.direct_grant)),
         }
         Ok(())
     }

@@ -243,12 +243,11 @@ pub(super) async fn read_body(body: Body, bytes_max: usize, deadline: Instant) -
 
 /// Reads a body that is a value, or a message.
 pub(super) async fn read_value(body: Body, node: &Node, deadline: Instant) -> Result<Value, Box<Problem>> {
-    let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    let bytes_max = node.commands().request_limits_for(declared, deadline).await.value_bytes_max;
+    let bytes_max = node.commands().request_limits().value_bytes_max;
     match read_body(body, bytes_max, deadline).await {
         Ok(bytes) => Ok(Value::try_from(bytes).expect("the setting is bounded")),
         Err(problem) if problem.status == StatusCode::PAYLOAD_TOO_LARGE => {
-            let detail = format!("the body has more than {bytes_max} bytes{}", node.commands().request_limits_hint());
+            let detail = format!("the body has more than {bytes_max} bytes");
             Err(ErrorCode::TooLarge.with_hint(detail, "send a smaller value, or raise value_bytes_max"))
         }
         Err(problem) => Err(problem),

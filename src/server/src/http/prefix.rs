@@ -9,7 +9,7 @@ use steadfast_client::api::key::parse_text_or_base64;
 use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_service::keys::all_keys::{DeletePrefixError, DeletePrefixResult};
+use steadfast_service::keys::all_keys::DeletePrefixError;
 use steadfast_service::modifiers::WriteModifiers;
 use tokio::time::Instant;
 
@@ -54,10 +54,10 @@ pub(super) async fn handle_delete_prefix(
     // The prefix is not logged: it may be a whole key.
     let mut change = app.authenticator.audit.begin_change(&login.actor, format!("POST {PATH}"));
     match node.keys().delete_prefix(Some(db), &prefix, deadline).await {
-        Ok(DeletePrefixResult { deleted, complete }) => {
+        Ok(deleted) => {
             change.outcome = "applied";
             change.detail = Some(format!("deleted {deleted} keys"));
-            Ok(json_response(StatusCode::OK, &DeletePrefixAnswer { deleted, complete }))
+            Ok(json_response(StatusCode::OK, &DeletePrefixAnswer { deleted, complete: true }))
         }
         Err(error) => {
             let problem = prefix_error_to_problem(app, &error);
@@ -99,8 +99,7 @@ mod tests {
     use crate::http::fixture::{HttpTestConnection, run_test_on_in_memory_http};
     use crate::http::router::respond;
 
-    /// More keys than two steps of 0.2 delete.
-    const MANY: usize = 2 * limits::DELETED_PER_ENTRY_MAX + 1;
+    const MANY: usize = 500;
 
     async fn post_delete_prefix(connection: &HttpTestConnection, user: &str, query: &str, body: &str) -> Value {
         let response = connection.request_text(user, &format!("POST {PATH}{query}"), body).await;

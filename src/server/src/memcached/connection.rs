@@ -5,7 +5,6 @@ use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::Feature;
 use steadfast_codec::types::{Database, LogTime, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::replica::write::returning::as_one_client;
@@ -144,7 +143,6 @@ impl MemcachedSession {
         if matches!(request.command, MemcachedCommand::Store(_)) && self.exceeds_namespace_limit(&request) {
             request.refuse_value();
         }
-        request.reads_old_ttl = request.reads_old_ttl && self.port.node.cluster_has(Feature::PreviousTtl);
         if self.recaching_keys.contains(&request.key) {
             self.execute(wire).await?;
         }
@@ -153,7 +151,7 @@ impl MemcachedSession {
         } else if request.command == MemcachedCommand::Noop {
             Some(MemcachedResponse::Done)
         } else if self.login_deadline.is_none()
-            && let Some(call) = request.take_call(|feature| self.port.node.cluster_has(feature))
+            && let Some(call) = request.take_call()
         {
             match self.check_call(call) {
                 Ok(call) => {

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use bytes::Bytes;
-use steadfast_codec::{Feature, limits};
+use steadfast_codec::limits;
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::commands::key::lease::MISSLEASE;
 use steadfast_state::commands::string::memcached::{
@@ -150,13 +150,13 @@ impl MemcachedRequest {
 
     /// Returns the Redis call that runs the request, if the request is about an item, and moves the value into the
     /// call.
-    pub(super) fn take_call(&mut self, cluster_has: impl Fn(Feature) -> bool) -> Option<OperationCall> {
+    pub(super) fn take_call(&mut self) -> Option<OperationCall> {
         let mut args = CallArgs(Vec::with_capacity(if self.command == MemcachedCommand::Get { 1 } else { 6 }));
         args.0.push(self.key.clone());
         let (operation, expiry) = match self.command {
             MemcachedCommand::Get if self.expiry.is_some() => {
                 args.word_if(self.reads_old_ttl, "OLDTTL");
-                args.word_if(cluster_has(Feature::ItemPairs), "PAIR");
+                args.0.push(Bytes::from_static(b"PAIR"));
                 (&MC_GAT, self.expiry)
             }
             MemcachedCommand::Get | MemcachedCommand::Describe => (&MC_GET, None),

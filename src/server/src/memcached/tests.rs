@@ -264,7 +264,7 @@ fn one_client_wins_a_miss_and_a_delete_voids_its_lease() {
 
 #[test]
 fn value_over_the_limit_deletes_the_old_one_and_is_not_taken_for_commands() {
-    with_request_limits(1, RequestLimits::V0_2, async |node| {
+    with_request_limits(1, RequestLimits::LOWEST, async |node| {
         let mut client = MemcachedTestClient::connect(&open_port(&node, None));
         let value = "flush_all|".repeat(MIB / 10);
         let store = |command| format!("{command} 0 0 {}|{value}|", value.len() + MIB / 10);
@@ -346,7 +346,7 @@ fn request_of_unknown_length_closes_its_connection_and_changes_nothing() {
 
 #[test]
 fn get_takes_any_number_of_keys_and_values_beyond_a_reply() {
-    let limits = RequestLimits { value_bytes_max: 16 * MIB, request_bytes_max: 32 * MIB, ..RequestLimits::V0_2 };
+    let limits = RequestLimits { value_bytes_max: 16 * MIB, request_bytes_max: 32 * MIB, ..RequestLimits::LOWEST };
     with_request_limits(3, limits, async |node| {
         let mut client = MemcachedTestClient::connect(&open_port(&node, None));
         let (bytes, large) = (5 * MIB, "v".repeat(5 * MIB));

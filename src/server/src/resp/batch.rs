@@ -79,8 +79,6 @@ pub(super) struct ShardBatch {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteBatchLimits {
     pub(super) commands_max: usize,
-    /// Whether reads may go between a batch's writes. They must not while an exceeded limit cannot undo the batch.
-    pub(super) takes_reads: bool,
     pub(super) takes_outer_reads: bool,
 }
 
@@ -241,10 +239,7 @@ impl ShardBatch {
         let fits_kind = match (self.has_writes, next.summary.is_write) {
             (false, false) => true,
             (false, true) => bounds.takes_outer_reads && can_be_outer_reads(&self.commands),
-            (true, is_write) => {
-                self.commands.len() < bounds.commands_max
-                    && (is_write || bounds.takes_reads && !next.call.may_search_long())
-            }
+            (true, is_write) => self.commands.len() < bounds.commands_max && (is_write || !next.call.may_search_long()),
         };
         // Without a slot map, the next command may be for any shard.
         fits_kind

@@ -5,7 +5,6 @@ use std::iter::Peekable;
 use std::pin::pin;
 
 use bytes::Bytes;
-use steadfast_codec::Feature;
 use steadfast_codec::limits;
 use steadfast_codec::types::Value;
 use steadfast_config::PipelineOrder;
@@ -538,8 +537,7 @@ impl RedisSession {
 
     #[inline]
     fn lookup_mode(&self) -> LookupMode {
-        let is_no_touch = self.is_no_touch && self.port.node.cluster_has(Feature::KeyLookups);
-        if is_no_touch { LookupMode::NoTouch } else { LookupMode::Normal }
+        if self.is_no_touch { LookupMode::NoTouch } else { LookupMode::Normal }
     }
 
     fn show_to_monitors(&self, args: &[Bytes]) {
@@ -647,11 +645,10 @@ impl RedisSession {
     }
 
     fn may_pipeline_transactions(&self) -> bool {
-        let commands = self.port.node.commands();
         (!self.needs_login() && !self.is_subscribe_only())
             && (self.reply_mode == ReplyMode::On && self.tracking.on.is_none())
             && self.port.order == PipelineOrder::Connection
-            && (commands.allows_cross_slot() && commands.exceeding_limit_aborts_txn())
+            && self.port.node.commands().allows_cross_slot()
     }
 
     fn subscriber_mode_error(&self, args: &[Bytes]) -> Failure {
@@ -721,7 +718,7 @@ fn check_size(command: Option<&ConnectionCommandSpec>, args: &[Bytes], node: &No
     let Some(command) = command else { return Ok(()) };
     if command.has_flag(ConnectionCommandFlag::Publishes) || command.name == "ECHO" {
         let value = Value::within(args[args.len() - 1].clone(), node.commands().request_limits().value_bytes_max);
-        return value.map(drop).map_err(|why| Failure::from(why).with_suffix(node.commands().request_limits_hint()));
+        return value.map(drop).map_err(Failure::from);
     }
     let lengths = || args.iter().map(Bytes::len);
     if lengths().any(|len| WORD_BYTES_MAX < len) || BYTES_MAX < lengths().sum() {

@@ -53,8 +53,8 @@ pub(crate) use self::command::args_with_passwords_redacted;
 #[cfg(feature = "simulation")]
 pub(crate) use self::commands::connection_command_synopses;
 pub(crate) use self::commands::{
-    cpu_seconds, describe_commands, describe_node_to_scripts, flush_keys, has_command, is_subcommand_rule,
-    normalize_acl_command_rule, parse_acl_rules,
+    cpu_seconds, describe_commands, describe_node_to_scripts, flush_keys, has_command, normalize_acl_command_rule,
+    parse_acl_rules,
 };
 pub(crate) use self::connection::{open_wire, with_deadline, yield_if_batch_is_full};
 pub(crate) use self::majority::MajorityWatch;

@@ -382,7 +382,7 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: RequestLimits = RequestLimits { command_args_max: 20_000, ..RequestLimits::V0_2 };
+    const LIMITS: RequestLimits = RequestLimits { command_args_max: 20_000, ..RequestLimits::LOWEST };
 
     /// A parsed stream: its commands, and how it ended.
     type ParsedStream = (Vec<String>, Option<RespProtocolError>);

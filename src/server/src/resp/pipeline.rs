@@ -348,9 +348,8 @@ impl CommandPipeline {
     /// Takes the commands that run together next, in batches.
     fn next_batches(&mut self, port: &RedisPortState) -> Vec<ShardBatch> {
         let is_first_wave = self.waiting.len() == self.results.len();
-        let takes_reads = port.node.commands().exceeding_limit_aborts_txn();
-        let takes_outer_reads = takes_reads && self.takes_outer_reads == Some(true);
-        let bounds = WriteBatchLimits { commands_max: self.writes_max, takes_reads, takes_outer_reads };
+        let takes_outer_reads = self.takes_outer_reads == Some(true);
+        let bounds = WriteBatchLimits { commands_max: self.writes_max, takes_outer_reads };
         let mut batches: Vec<ShardBatch> = Vec::new();
         let mut later = Vec::new();
         let ready =

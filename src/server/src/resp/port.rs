@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use steadfast_client::api::activity::ClientProtocol;
-use steadfast_codec::Feature;
 use steadfast_config::{PipelineOrder, RedisTimeout};
 use steadfast_raft::node::api::{ReadConsistency, WriteTimings};
 use steadfast_service::Node;
@@ -183,9 +182,7 @@ impl RedisPortState {
 
     /// Whether the port lacks node groups although the cluster may have recorded them, or is about to.
     pub(super) fn awaits_groups(&self) -> bool {
-        self.is_for_cluster_clients
-            && self.node.regroupings() == 0
-            && !self.node.cluster_release().is_known_to_lack(Feature::NodeGroups)
+        self.is_for_cluster_clients && self.node.regroupings() == 0
     }
 
     /// Catches up with the first groups. By provisional ones, a master that has just started would count too few keys.

@@ -5,8 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, Slot};
-use steadfast_codec::{Feature, limits};
 use steadfast_lua::declares_no_writes;
 use steadfast_lua::library::is_stand_in;
 use steadfast_service::Node;
@@ -261,8 +261,7 @@ impl MultiState {
     /// Returns the keys that are not watched yet, with memory reserved for them. The first sight of a key counts.
     fn admit_watched(&mut self, node: &Node, db: Database, names: &[Bytes]) -> Result<Vec<Key>, Failure> {
         let (mut keys, mut seen, mut name_bytes) = (Vec::new(), BTreeSet::new(), 0);
-        let is_upgrading = !node.cluster_has(Feature::ManyWatchedKeys);
-        let keys_max = if is_upgrading { limits::TRANSACTION_ITEMS_MAX } else { limits::WATCHED_KEYS_MAX };
+        let keys_max = limits::WATCHED_KEYS_MAX;
         for name in names {
             node.commands().check_key_size(name)?;
             let key = Key::new(db, Bytes::copy_from_slice(name))?;
@@ -302,10 +301,10 @@ impl MultiState {
         queue.entry_bytes += call.as_ref().map_or_else(own_bytes, RedisCall::encoded_bytes);
         let commands_max = node.commands().request_limits().transaction_commands_max;
         if commands_max <= place {
-            return Err(too_long_error(node, "transaction_commands_max", commands_max));
+            return Err(too_long_error("transaction_commands_max", commands_max));
         }
         if calls_bytes_max < queue.entry_bytes {
-            return Err(too_long_error(node, "request_bytes_max", node.commands().request_limits().request_bytes_max));
+            return Err(too_long_error("request_bytes_max", node.commands().request_limits().request_bytes_max));
         }
         queue.memory_bytes += args_memory_bytes(call.as_ref().map_or(args, |call| &call.args));
         if call.is_some() && is_fcall(&args[0]) {
@@ -392,8 +391,7 @@ impl MultiState {
         let slots: BTreeSet<Slot> = slots.collect();
         if 1 < slots.len() && !port.node.commands().allows_cross_slot() {
             let refusal = CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI");
-            let of_release = port.node.commands().cross_slot_hint();
-            let hint = if port.is_for_cluster_clients { ", or to the port of --redis" } else { of_release };
+            let hint = if port.is_for_cluster_clients { ", or to the port of --redis" } else { "" };
             return Err(refusal.with_suffix(hint));
         }
         let deadline = port.deadline();
@@ -421,8 +419,8 @@ fn discarded_error(why: &Failure) -> Failure {
     Failure::new(FailureKind::Discarded, format!("Transaction discarded because of: {why}"))
 }
 
-fn too_long_error(node: &Node, setting: &str, limit: usize) -> Failure {
-    format!("the transaction is too long: {setting} is {limit}{}", node.commands().request_limits_hint()).into()
+fn too_long_error(setting: &str, limit: usize) -> Failure {
+    format!("the transaction is too long: {setting} is {limit}").into()
 }
 
 /// Replaces the code of queued `FCALL`s by their functions' current code, or by stand-ins.
@@ -438,7 +436,7 @@ fn reparse_queued_fcalls(
         let call = node.commands().parse_call_or_stand_in(calls[index].db, &head[0], args)?;
         bytes = bytes - calls[index].encoded_bytes() + call.encoded_bytes();
         if calls_bytes_max < bytes {
-            return Err(too_long_error(node, "request_bytes_max", node.commands().request_limits().request_bytes_max));
+            return Err(too_long_error("request_bytes_max", node.commands().request_limits().request_bytes_max));
         }
         calls[index] = RedisCall { lookup_mode: calls[index].lookup_mode, ..call };
     }

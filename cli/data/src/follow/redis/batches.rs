@@ -53,9 +53,8 @@ impl Batcher {
         master: usize,
         slots: Vec<RangeInclusive<u16>>,
         sender: mpsc::Sender<Result<Batch, FollowError>>,
-        has_patch_loads: bool,
     ) -> Self {
-        let stager = Stager::new(has_patch_loads.then_some(MAIN_CHECKPOINT), false);
+        let stager = Stager::new(Some(MAIN_CHECKPOINT), false);
         Self { slots, batch: Batch { master, ..Batch::default() }, stager, sender }
     }
 

@@ -37,8 +37,6 @@ const TTL_DELAY_MS_MAX: u64 = 60_000;
 pub(super) struct Comparison {
     pub(super) cluster: TargetCluster,
     pub(super) runtime: Handle,
-    /// Whether the cluster can make digests by the source's clock, and of lengths.
-    pub(super) has_patch_loads: bool,
     /// The keys that were compared by their lengths.
     pub(super) large_keys: BTreeSet<Key>,
 }
@@ -108,7 +106,6 @@ impl Comparison {
 
     fn digest_call(&self, key: &Key, theirs: &SourceKey) -> RedisCall {
         let now = match theirs.digest {
-            _ if !self.has_patch_loads => return RedisCall::digest(key),
             _ if theirs.is_exact => theirs.now,
             Ok(None) => LogTime(theirs.now.0.max(wall_ms()) + TTL_DELAY_MS_MAX),
             Ok(Some(_)) | Err(()) => LogTime(0),
@@ -124,7 +121,7 @@ impl Comparison {
         } else {
             digest.deadline.is_some() == ours.deadline.is_some()
         };
-        has_same_deadline && (digest.content == ours.content || theirs.is_large && !self.has_patch_loads)
+        has_same_deadline && digest.content == ours.content
     }
 }
 

@@ -318,12 +318,8 @@ impl CutOver {
     }
 
     fn compare_while_written(&self, masters: &mut [ConnectedMaster]) -> io::Result<Comparison> {
-        let mut comparison = Comparison {
-            cluster: self.cluster.clone(),
-            runtime: self.runtime.clone(),
-            has_patch_loads: self.runtime.block_on(self.cluster.has_patch_loads()).map_err(io::Error::other)?,
-            large_keys: BTreeSet::new(),
-        };
+        let mut comparison =
+            Comparison { cluster: self.cluster.clone(), runtime: self.runtime.clone(), large_keys: BTreeSet::new() };
         self.catch_up(masters, Instant::now() + CATCH_UP_TIME_MAX)?;
         self.say("comparing all keys");
         let count =

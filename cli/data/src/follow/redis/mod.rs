@@ -128,6 +128,7 @@ impl FollowFlags {
         let masters = source.masters().map_err(unreachable)?;
         let client = build_client(globals)?;
         let cluster = TargetCluster::new(client.clone());
+        cluster.check_release().await?;
         let seen = cluster.checkpoint().await?;
         self.check_same_source(&url, &masters, seen.as_ref())?;
         let write_bans: Result<Vec<_>, _> =
@@ -303,7 +304,6 @@ impl FollowFlags {
         on_attached: oneshot::Sender<()>,
         quiet: bool,
     ) -> Result<BackupOutput, CliError> {
-        let has_patch_loads = cluster.has_patch_loads().await?;
         if self.from_start && seen.is_none() {
             cluster.forget_promotion().await?;
         }
@@ -317,10 +317,7 @@ impl FollowFlags {
             Some(_) | None => from_start(&masters),
         };
         // The source forgets its changes while this waits for a former replicator to stay silent.
-        let early = positions
-            .iter()
-            .all(|it| it.stream.is_some())
-            .then(|| FollowSession::start(&source, &positions, has_patch_loads));
+        let early = positions.iter().all(|it| it.stream.is_some()).then(|| FollowSession::start(&source, &positions));
         let mut replayer = Replayer::attach(
             cluster,
             seen,
@@ -331,7 +328,7 @@ impl FollowFlags {
         .await?;
         on_attached.send(()).expect("the caller keeps the receiver");
         let mut copies = 0;
-        let mut session = early.unwrap_or_else(|| FollowSession::start(&source, &positions, has_patch_loads));
+        let mut session = early.unwrap_or_else(|| FollowSession::start(&source, &positions));
         loop {
             let Err(error): Result<Infallible, _> = session.replay(&mut replayer, quiet).await;
             if matches!(error, FollowError::SlotsMoved) {
@@ -359,7 +356,7 @@ impl FollowFlags {
                 return Err(FollowError::CopiesKeepFailing { copies, last: error.to_string() }.into());
             }
             say(&format!("warning: {error}; copying anew"));
-            session = FollowSession::start(&source, &positions, has_patch_loads);
+            session = FollowSession::start(&source, &positions);
         }
     }
 }

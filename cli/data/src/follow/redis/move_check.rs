@@ -18,7 +18,7 @@ use steadfast_service::events::pubsub::notifications::NotifyFlags;
 use super::consumers::{is_blocking_pop, is_pop};
 use super::control::WITHOUT_CUT_OVER;
 use super::source::{Info, Master, ask, connect, field_of};
-use crate::load::cluster::{TargetCluster, is_of_older_node};
+use crate::load::cluster::TargetCluster;
 
 /// What a cut-over sends, with the right that each needs. Redis checks the right before it objects to the last word.
 const PROBES: [(&str, &[&str]); 13] = [
@@ -113,16 +113,9 @@ impl SourceFacts {
 
     pub(super) async fn compare_with(&self, client: &Client) -> Result<Vec<MoveFinding>, ClientError> {
         let request = CheckMoveRequest { logins: self.logins(), commands: self.commands() };
-        let mut findings = match client.check_move(&request).await {
-            Ok(target) => {
-                let nodes = TargetCluster::new(client.clone()).memory_parts().await.unwrap_or_default();
-                self.compare(&request.logins, &target, &nodes)
-            }
-            Err(error) if is_of_older_node(&error) => {
-                vec![MoveFinding::unknown("cluster", "its release cannot be compared with Redis", "upgrade it")]
-            }
-            Err(error) => return Err(error),
-        };
+        let target = client.check_move(&request).await?;
+        let nodes = TargetCluster::new(client.clone()).memory_parts().await.unwrap_or_default();
+        let mut findings = self.compare(&request.logins, &target, &nodes);
         findings.push(self.judge_cut_over());
         findings.extend(judge_consumers(&request.commands));
         Ok(findings)

@@ -41,7 +41,7 @@ fn read_recording(master: &MasterPosition, rdb: &Path, stream: &Path) -> Result<
     link.spool.close();
     let rdb = master.stream.is_none().then(|| File::open(rdb)).transpose()?;
     let (sender, batches) = mpsc::channel(BATCHES_MAX);
-    let batcher = Batcher::new(0, Vec::new(), sender.clone(), true);
+    let batcher = Batcher::new(0, Vec::new(), sender.clone());
     std::thread::scope(|scope| drop(scope.spawn(|| batcher.run(rdb, place, &link.spool))));
     Ok(FollowSession::of_links(None, vec![link.into()], (sender, batches)))
 }

@@ -53,11 +53,11 @@ impl Drop for FollowSession {
 }
 
 impl FollowSession {
-    pub(super) fn start(source: &RedisSource, masters: &[MasterPosition], has_patch_loads: bool) -> Self {
+    pub(super) fn start(source: &RedisSource, masters: &[MasterPosition]) -> Self {
         let (sender, batches) = mpsc::channel(1);
         let start = |(index, master): (usize, &MasterPosition)| {
             let (link, shared) = Link::new(source.clone(), (index, master.slots.clone()), master.stream.as_ref());
-            let mut batcher = Some(Batcher::new(index, master.slots.clone(), sender.clone(), has_patch_loads));
+            let mut batcher = Some(Batcher::new(index, master.slots.clone(), sender.clone()));
             let spooled = Arc::clone(&shared);
             let mut start_batcher = move |rdb, place| {
                 let spooled = Arc::clone(&spooled);

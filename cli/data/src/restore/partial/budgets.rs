@@ -10,7 +10,6 @@ use steadfast_client::api::namespace::NamespaceView;
 use steadfast_client::api::routing::Shard;
 use steadfast_client::api::units::format_size;
 use steadfast_client::{Client, ClientError};
-use steadfast_codec::Feature;
 use steadfast_codec::limits::FREE_MEMORY_DIVISOR;
 use steadfast_codec::types::{Database, Key, ReleaseVersion, Slot};
 use steadfast_state::entry::call::RedisCall;
@@ -26,12 +25,10 @@ pub(super) struct Budgets {
     value_limits: Vec<ValueLimit>,
     /// Why a namespace would refuse a key, if one would.
     pub(super) refusal: Option<String>,
-    /// Whether no node has told what some shard holds of a quota, as before release 0.6.
+    /// Whether no node has told what some shard holds of a quota.
     pub(super) has_unknown_shares: bool,
     /// Whether the keys that are replaced or deleted count as making no room, since their sizes are not told.
     pub(super) has_unknown_sizes: bool,
-    /// Whether the cluster is known to divide a quota by slots under a `volatile-*` policy, as before release 0.6.
-    divides_by_slots: bool,
     /// The release by whose rules the cluster charges its keys, if it has told.
     pub(super) release: Option<ReleaseVersion>,
 }
@@ -85,8 +82,7 @@ impl Budgets {
             let used_bytes = sum(own.filter_map(slot_in).flat_map(all_keys).collect()).await?;
             budgets.push(Budget::of_node(node, shards, evicts, bytes_max, used_bytes));
         }
-        let divides_by_slots = !cluster.has_feature(Feature::PinnedShares).await?;
-        let mut all = Self { budgets, divides_by_slots, release: cluster.release().await?, ..Self::default() };
+        let mut all = Self { budgets, release: Some(cluster.check_release().await?), ..Self::default() };
         for (name, namespace) in client.namespaces().await?.namespaces {
             let its_keys = |slot| RedisCall::bytes_of_prefix(slot, Database::ZERO, prefix_of(&namespace));
             let calls = shards.iter().filter_map(slot_in).filter(|_| namespace.quota_bytes.is_some()).map(its_keys);
@@ -140,7 +136,7 @@ impl Budgets {
         };
         // A shard evicts at its share, and the room that the restore makes in other shards comes too late for that.
         let free_bytes = quota_bytes.saturating_sub(all_bytes);
-        let follows_use = policy.starts_with("allkeys") || used.is_some() && !self.divides_by_slots;
+        let follows_use = policy.starts_with("allkeys") || used.is_some();
         for (index, shard) in shards.into_iter().enumerate() {
             let slot_count = shard.slots.iter().map(|(first, last)| (*first..=*last).len() as u64).sum();
             let by_slots = NamespaceTable::fraction_of_quota(quota_bytes, slot_count, Slot::COUNT.into());

@@ -71,10 +71,7 @@ impl<'a> PartialRestore<'a> {
     ) -> Result<Self, PartialRestoreError> {
         let mut keys = list_keys(client, selection).await?;
         let cluster = TargetCluster::new(client.clone());
-        let cluster = match cluster.has_patch_loads().await {
-            Err(LoadError::Cluster(error)) if error.exit() == Exit::NotAuthorised => None,
-            has_patch_loads => has_patch_loads?.then_some(cluster),
-        };
+        let cluster = cluster.check_release_if_administrator().await?.then_some(cluster);
         let check = async |needs| client.check_restore(&CheckRestoreRequest { backup: 0, needs }).await;
         let mut budgets;
         let mut sizes = vec![0; keys.len()];
@@ -156,14 +153,13 @@ impl<'a> PartialRestore<'a> {
     }
 
     fn check_lines(&self) -> Result<String, CliError> {
-        const CONDITION: &str = "an administrator, and a cluster that has finished its upgrade to this release";
         if self.selection.if_absent {
             for keys in self.keys_to_store() {
                 let keys = keys.map_err(|error| self.interrupted(&error.into()))?;
                 if let Some(large) = keys.iter().find(|it| may_be_divided(it, self.plan.made_at)) {
                     return Err(CliError::Refused {
                         what: format!(
-                            "the key {} is so large that adding it whole takes {CONDITION}",
+                            "the key {} is so large that adding it whole takes an administrator",
                             escape_line(large.key())
                         ),
                         advice: "restore it without --if-absent, with its name as --prefix; then repeat the command"
@@ -180,7 +176,7 @@ impl<'a> PartialRestore<'a> {
             ""
         };
         Ok(format!(
-            "warning: the keys are imported, without {unchecked}a guard against late requests: that takes {CONDITION}"
+            "warning: the keys are imported, without {unchecked}a guard against late requests: that takes an administrator"
         ))
     }
 
@@ -285,7 +281,6 @@ impl<'a> PartialRestore<'a> {
     }
 
     fn interrupted(&self, error: &PartialRestoreError) -> CliError {
-        let whole = if self.cluster.is_some() { "each whole" } else { "during an upgrade a large one perhaps in part" };
         let instant = format_instant(self.plan.header.taken_at.0);
         let advice = if self.cluster.is_some() {
             format!("fix the cause, then repeat the command; its instant is {instant}")
@@ -294,7 +289,8 @@ impl<'a> PartialRestore<'a> {
         };
         CliError::Failed {
             what: format!("the restore was interrupted: {error}"),
-            state: format!("some of the selected keys may be deleted or restored, {whole}; all others are unchanged"),
+            state: "some of the selected keys may be deleted or restored, each whole; all others are unchanged"
+                .to_owned(),
             advice,
             exit: if let PartialRestoreError::Load(error) = error { error.exit() } else { Exit::Unexpected },
         }

@@ -9,7 +9,7 @@ use steadfast_cli::output::backup::BackupOutput;
 use steadfast_cli::output::escape::escape_line;
 use steadfast_client::api::backup::RestoreNeeds;
 use steadfast_client::api::units::format_utc;
-use steadfast_codec::types::{Database, Key, LogTime};
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion};
 use steadfast_state::commands::following::patch::may_take_several_patches;
 use steadfast_state::keyspace::charge::Charge;
 use steadfast_state::keyspace::checkpoints::checkpoint_of_selection;
@@ -76,8 +76,7 @@ impl PartialRestorePlan {
         let mut plan = Self { made_at: now, others: present, budgets, ..Self::default() };
         while let Some(next) = reader.read_keys(&mut backup)? {
             for stored in next.keys.iter().filter(|it| selection.has(it, now)) {
-                let bytes =
-                    Charge::of(stored).under(plan.budgets.release.unwrap_or(reader.meta().cluster_map().release()));
+                let bytes = Charge::of(stored).under(plan.budgets.release.unwrap_or(ReleaseVersion::PREVIOUS));
                 plan.add(stored, bytes, selection.if_absent)?;
             }
         }

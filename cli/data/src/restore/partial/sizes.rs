@@ -10,8 +10,6 @@ use steadfast_client::{Client, ClientError};
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
 
-use crate::load::cluster::is_of_older_node;
-
 pub(super) const CONCURRENT_COMMANDS: usize = 32;
 /// So many bytes of names fit into a request, in base64url.
 const NAMES_BYTES_MAX: usize = limits::VALUE_BYTES_MAX / 2;
@@ -21,7 +19,7 @@ const _: () = assert!(limits::LONG_KEY_BYTES_MAX <= NAMES_BYTES_MAX);
 pub(super) async fn sizes_for_user(client: &Client, keys: &[Key]) -> Result<Option<Vec<u64>>, ClientError> {
     match sizes_for_writer(client, keys).await {
         // A user who only reads may still run `--check`.
-        Err(error) if is_of_older_node(&error) || error.exit() == Exit::NotAuthorised => {}
+        Err(error) if error.exit() == Exit::NotAuthorised => {}
         sizes => return sizes.map(Some),
     }
     match memory_usages(client, keys).await {

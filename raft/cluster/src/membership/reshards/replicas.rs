@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use steadfast_codec::{Feature, limits};
+use steadfast_codec::limits;
 use steadfast_raft::node::context::RoutingTable;
 use steadfast_raft::replica::Shard;
 use steadfast_state::entry::meta::MetaCommand;
@@ -89,9 +89,6 @@ impl LocalMembershipReconciler {
     /// `None`: the clock of the other parent is not known yet.
     fn seal_command(&self, shard: &Shard, reshard: &Reshard, may_wait: bool) -> Option<MetaCommand> {
         let seal = reshard.seal()?;
-        if !self.ctx.with_cluster_map(|map| map.release().has(Feature::SeamlessResharding)) {
-            return Some(MetaCommand::Seal(seal));
-        }
         let lag_ms = match reshard.parents.iter().find(|it| it.group != shard.group()) {
             Some(_) if Mutant::MergeKeepsClocks.is_enabled() => Some(0),
             Some(other) => self.replicas.get_by_group(other.group).and_then(|other| shard.clock_lag_ms(&other)),

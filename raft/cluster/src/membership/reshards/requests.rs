@@ -1,6 +1,5 @@
 //! Checks an operator's request to split or merge shards. Each error is a sentence that says why nothing was begun.
 
-use steadfast_codec::Feature;
 use steadfast_codec::types::{MembershipOperationId, ShardId};
 use steadfast_state::entry::membership::MembershipRequest;
 use steadfast_state::entry::meta::ShardRecord;
@@ -58,16 +57,8 @@ impl LocalMembershipReconciler {
     }
 }
 
-pub(in crate::membership) fn check_can_reshard(map: &ClusterMap) -> Result<(), String> {
-    if !map.release().has(Feature::Resharding) {
-        return Err("shards can be split and merged only once all nodes run release 0.4; finish the upgrade".to_owned());
-    }
-    Ok(())
-}
-
 /// Returns the record of a data shard that owns slots, and is in no other split or merge.
 fn resting_shard(map: &ClusterMap, shard: ShardId) -> Result<&ShardRecord, String> {
-    check_can_reshard(map)?;
     if shard == ShardId::META {
         return Err("shard 0 holds the cluster map and no keys; name another shard".to_owned());
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use steadfast_codec::types::{GroupId, Slot};
-use steadfast_codec::{Feature, KeyNameCodec, OptionalValueCodec, layout};
+use steadfast_codec::{KeyNameCodec, OptionalValueCodec, layout};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_io::transport::peer::PeerHandle;
@@ -19,9 +19,9 @@ use crate::placement::facts::PlacementFacts;
 use crate::placement::resharding::SplitMeasure;
 
 pub const SPLIT_POINT: PeerCall<SplitMeasure, Option<SplitPoint>> =
-    PeerCall::new(PeerRequestKind::SplitPoint).needs(Feature::Resharding).timeout(Duration::from_secs(1));
+    PeerCall::new(PeerRequestKind::SplitPoint).timeout(Duration::from_secs(1));
 pub const SLOT_SAMPLES: PeerCall<(), Option<Vec<Slot>>> =
-    PeerCall::new(PeerRequestKind::SlotSamples).needs(Feature::SlotSamples).timeout(Duration::from_secs(1));
+    PeerCall::new(PeerRequestKind::SlotSamples).timeout(Duration::from_secs(1));
 
 /// How many places in a shard's bytes are looked at. The halves then differ by a few percent.
 const SAMPLES: usize = 1_000;

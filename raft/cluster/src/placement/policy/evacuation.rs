@@ -9,8 +9,8 @@
 
 use std::cmp::Reverse;
 
+use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
-use steadfast_codec::{Feature, limits};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest};
 use steadfast_state::machine::meta::{MembershipOperationRecord, NodePhase};
 
@@ -48,10 +48,6 @@ impl PlacementPlannerState<'_> {
         }
         if self.cluster_state.awaits_sizes(self.map) {
             return Evacuation::Waits;
-        }
-        // The leader of shard 0 may run a release that makes no room, and a plan must say what that would do.
-        if !self.map.release().has(Feature::JointRemovals) {
-            return self.first_that_may_start(&due);
         }
         let takers: Vec<_> = self.eligible_targets().collect();
         let ceiling = [COMFORTABLE_PERMILLE, TIGHT_PERMILLE]

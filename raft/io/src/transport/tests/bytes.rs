@@ -206,18 +206,39 @@ fn status_exchange_matches_golden_bytes() {
             cause: LeaderTransferCause::Operator,
             age_ms: 9,
         }],
-        health: None,
-        hazards: None,
-        load: None,
-        arrivals: None,
-        work: None,
-        lendable_bytes: None,
-        unevictable_bytes: None,
-        sentinel_offset: None,
-        map_version: None,
+        health: NodeHealthReport {
+            unready: Some("a".to_owned()),
+            memory_bytes: 1,
+            memory_bytes_max: Some(2),
+            is_memory_full: true,
+            import_evicted_keys: 3,
+            ports: Some(ClientPorts { http: 4, redis_cluster: Some(5) }),
+            redis_address: Some("b".to_owned()),
+        },
+        hazards: NodeHazards {
+            holds_upgrade: true,
+            lacks_snapshot_space: false,
+            token_fingerprints: vec![7],
+            connected_peers: vec![NodeId(2)],
+        },
+        load: NodeLoad { threads: 2, idlest_thread_permille: 3, shards: vec![(ShardId(4), 5)] },
+        arrivals: NodeArrivals { shards: vec![(ShardId(4), ArrivalRates { settled: 6, routed: 7 })] },
+        work: NodeWork {
+            reports: vec![WorkReport {
+                shard: ShardId(4),
+                step: steadfast_sys::progress::WorkStep::Loading,
+                percent: 5,
+                seconds_left: Some(7),
+                is_stalled: true,
+            }],
+        },
+        lendable_bytes: 9,
+        unevictable_bytes: 8,
+        map_version: steadfast_codec::types::SlotMapEpoch(7),
+        sentinel_offset: Some(300),
     };
     let expected = [
-        "03",
+        "06",
         "00000000000000000000000000000001",
         "0000000000000002",
         "0000000000000003",
@@ -250,75 +271,14 @@ fn status_exchange_matches_golden_bytes() {
         "0000000000000008",
         "01",
         "00000009",
+        "01000161 0000000000000001 010000000000000002 01 0000000000000003 010004010005 01000162", // health
+        "01 00 00000001 0000000000000007 00000001 00000002",                                      // hazards
+        "0002 0003 00000001 00000004 0005",                                                       // load
+        "00000001 00000004 00000006 00000007",                                                    // arrivals
+        "00000001 00000004 06 05 01 00000007 01",                                                 // work
+        "0000000000000009 0000000000000008 0000000000000007 012c",
     ];
-    assert_eq!(to_hex(&exchange.encode()), expected.concat());
-    assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
-}
-
-#[test]
-fn health_is_appended_to_an_exchange_in_the_next_format_version() {
-    let health = NodeHealthReport {
-        unready: Some("a".to_owned()),
-        memory_bytes: 1,
-        memory_bytes_max: Some(2),
-        is_memory_full: true,
-        import_evicted_keys: 3,
-        ports: Some(ClientPorts { http: 4, redis_cluster: Some(5) }),
-        redis_address: Some("b".to_owned()),
-    };
-    let exchange = PeerStatusMessage { health: Some(health), ..PeerStatusMessage::default() };
-    let health = "01000161 0000000000000001 010000000000000002 01 0000000000000003 010004010005 01000162";
-    let expected = ["04", &to_hex(&PeerStatusMessage::default().encode()[1..]), &health.replace(' ', "")];
-    assert_eq!(to_hex(&exchange.encode()), expected.concat());
-    assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
-    let mut mislabelled = exchange.encode().to_vec();
-    mislabelled[0] = 3;
-    PeerStatusMessage::decode(mislabelled.into()).unwrap_err();
-}
-
-#[test]
-fn hazards_and_load_are_appended_to_an_exchange_in_version_5() {
-    let without = PeerStatusMessage { health: Some(NodeHealthReport::default()), ..PeerStatusMessage::default() };
-    let hazards = NodeHazards {
-        holds_upgrade: true,
-        lacks_snapshot_space: false,
-        token_fingerprints: vec![7],
-        connected_peers: vec![NodeId(2)],
-    };
-    let load = NodeLoad { threads: 2, idlest_thread_permille: 3, shards: vec![(ShardId(4), 5)] };
-    let arrivals = Some(NodeArrivals { shards: vec![(ShardId(4), ArrivalRates { settled: 6, routed: 7 })] });
-    let exchange = PeerStatusMessage { hazards: Some(hazards), load: Some(load), arrivals, ..without.clone() };
-    let expected =
-        ["05", &to_hex(&without.encode()[1..]), "01", "00", "00000001", "0000000000000007", "00000001", "00000002"];
-    let load = ["0002", "0003", "00000001", "00000004", "0005", "00000001", "00000004", "00000006", "00000007"];
-    assert_eq!(to_hex(&exchange.encode()), expected.concat() + &load.concat());
-    assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
-    let mut mislabelled = exchange.encode().to_vec();
-    mislabelled[0] = 4;
-    PeerStatusMessage::decode(mislabelled.into()).unwrap_err();
-}
-
-#[test]
-fn work_is_appended_to_an_exchange_in_version_6() {
-    use crate::transport::exchange::{NodeWork, WorkReport};
-    let (health, hazards, load, arrivals) = Default::default();
-    let (health, hazards, load, arrivals) = (Some(health), Some(hazards), Some(load), Some(arrivals));
-    let without = PeerStatusMessage { health, hazards, load, arrivals, ..PeerStatusMessage::default() };
-    let step = steadfast_sys::progress::WorkStep::Loading;
-    let report = WorkReport { shard: ShardId(4), step, percent: 5, seconds_left: Some(7), is_stalled: true };
-    let exchange = PeerStatusMessage { work: Some(NodeWork { reports: vec![report] }), ..without.clone() };
-    let expected = ["06", &to_hex(&without.encode()[1..]), "00000001", "00000004", "06", "05", "01", "00000007", "01"];
-    assert_eq!(to_hex(&exchange.encode()), expected.concat());
-    assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
-    let exchange = PeerStatusMessage {
-        lendable_bytes: Some(9),
-        unevictable_bytes: Some(8),
-        sentinel_offset: Some(300),
-        map_version: Some(steadfast_codec::types::SlotMapEpoch(7)),
-        ..exchange
-    };
-    let appended = ["0000000000000009", "0000000000000008", "0000000000000007", "012c"];
-    assert_eq!(to_hex(&exchange.encode()), expected.concat() + &appended.concat());
+    assert_eq!(to_hex(&exchange.encode()), expected.concat().replace(' ', ""));
     assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
 }
 

@@ -539,9 +539,9 @@ fn gossiped_addresses_match_the_documented_format() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_for_reads_of_release_0_4_takes_forwarded_requests_and_no_raft_messages() {
+async fn a_node_before_the_previous_release_is_refused_with_both_ways_to_upgrade() {
     with_seed(33, async {
-        let (fabric, spec) = (SimNetwork::new(33), TestTransportSpec::for_node(1));
+        let fabric = SimNetwork::new(33);
         let b = EchoTransportNode::start(
             Arc::new(fabric.host_network("h2")),
             &node_address(2),
@@ -550,20 +550,19 @@ async fn a_connection_for_reads_of_release_0_4_takes_forwarded_requests_and_no_r
         .await;
         b.transport.set_peers(&BTreeMap::from([(NodeId(1), node_address(1))]));
         let net = fabric.host_network("h1");
-        let mut stream = net.connect(&node_address(2)).await.unwrap();
-        let hello =
-            HandshakeHello { purpose: ConnectionPurpose::Reads, to: Some(NodeId(2)), info: spec.handshake_info() };
-        assert!(handshake::handshake_as_dialler(&net, &spec.token, &mut stream, hello).await.is_ok());
-        let mut reader = PeerFrameReader::new(stream.reader);
-        for (correlation, kind, is_refused) in
-            [(1, PeerRequestKind::Forward, false), (2, PeerRequestKind::Append, true)]
+        for (release, is_refused) in [("0.1.0", true), ("0.5.9", true), ("", true), ("0.6.0", false), ("0.8.0", false)]
         {
-            let mut head = ::bytes::BytesMut::new();
-            frame::PeerFrame { kind: kind as u8, group: GROUP, correlation, body: Bytes::new() }
-                .encode_header(&mut head);
-            stream.writer.write_all(&head).await.unwrap();
-            let response = next_frame(&mut reader).await;
-            assert_eq!((response.correlation, response.kind == REFUSED), (correlation, is_refused));
+            let spec = TestTransportSpec { release, ..TestTransportSpec::for_node(1) };
+            let mut stream = net.connect(&node_address(2)).await.unwrap();
+            let hello = HandshakeHello {
+                purpose: ConnectionPurpose::Requests,
+                to: Some(NodeId(2)),
+                info: spec.handshake_info(),
+            };
+            let refusal = handshake::handshake_as_dialler(&net, &spec.token, &mut stream, hello).await.err();
+            let text = refusal.map(|refusal| format!("{refusal:?}"));
+            let names_both_ways = |text: &String| text.contains("first upgrade all nodes to 0.6, or stop them all");
+            assert_eq!(text.as_ref().map(names_both_ways), is_refused.then_some(true), "{release}: {text:?}");
         }
     })
     .await;

@@ -43,7 +43,7 @@ impl TestTransportSpec {
             cluster: 9,
             node,
             token: ClusterToken::default(),
-            release: "0.1.0",
+            release: env!("CARGO_PKG_VERSION"),
             boots: vec![70],
             announces: None,
             refuse: None,

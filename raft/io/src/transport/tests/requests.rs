@@ -8,7 +8,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
-use steadfast_codec::Feature;
 use steadfast_codec::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
 use steadfast_codec::types::ReleaseVersion;
 use tokio::io::AsyncWrite;
@@ -43,7 +42,7 @@ async fn call_says_why_it_has_no_response_and_spares_older_releases() {
         let (node, timeout, since) = (NodeId(2), Duration::from_millis(100), ReleaseVersion::V0_2);
         let call = |call, body: &'static str| a.transport.peer(node).unwrap().call(call, GROUP, &RawBody(body.into()));
         assert_eq!(call(ECHO, "ab").await, Ok(0x6162));
-        assert_eq!(call(ECHO.needs(Feature::PubSub), "cd").await, Err(PeerCallError::OldRelease { since }));
+        assert_eq!(call(ECHO, "cd").await, Err(PeerCallError::OldRelease { since }));
         assert_eq!(call(ECHO.timeout(timeout), "slow").await, Err(PeerCallError::TimedOut { node, timeout }));
         assert!(matches!(call(ECHO, "abc").await, Err(PeerCallError::Malformed { .. })));
         assert!(matches!(call(ECHO, "no").await, Err(PeerCallError::Unanswered(PeerResponseError::Refused(_)))));

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use steadfast_codec::layout;
 use steadfast_codec::types::NodeId;
-use steadfast_codec::{Feature, layout};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_state::commands::subscriptions::{SubscriberNode, SubscriptionKind};
@@ -20,7 +20,7 @@ use crate::census::{ANSWER_TIMEOUT, Census, CensusChanges, CensusExchange, Censu
 use crate::events::EventsHandle;
 
 pub(crate) const SUBSCRIBER_COUNTS: PeerCall<CensusUpdate<SubscriberCount>, bool> =
-    PeerCall::new(PeerRequestKind::SubscriberCounts).needs(Feature::SubscriberCensus).timeout(ANSWER_TIMEOUT);
+    PeerCall::new(PeerRequestKind::SubscriberCounts).timeout(ANSWER_TIMEOUT);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SubscriberCount {

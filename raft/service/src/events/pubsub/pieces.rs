@@ -10,18 +10,17 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId};
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, Feature, limits};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, limits};
 use steadfast_io::transport::PeerTransport;
 use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 
 /// Carries a frame of published messages, or a piece of one. The response counts the subscribers of each message.
-pub(crate) const PUBLISH: PeerCall<RawBody, Repeated<u32>> =
-    PeerCall::new(PeerRequestKind::Publish).needs(Feature::PubSub);
+pub(crate) const PUBLISH: PeerCall<RawBody, Repeated<u32>> = PeerCall::new(PeerRequestKind::Publish);
 
 /// The first byte of a piece of a frame, where a whole frame has its version.
 const PIECE: u8 = 2;
-/// Largest frame of published messages that is sent whole: larger than any frame of release 0.2.
+/// Largest frame of published messages that is sent whole.
 const WHOLE_BYTES_MAX: usize = 2 * limits::ENTRY_BYTES_MAX;
 
 /// Sends a frame of published messages, and returns the peer's answer. `None`: the frame or its answer is lost.

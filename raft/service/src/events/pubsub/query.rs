@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use steadfast_codec::{Decode, Encode, Feature, layout, limits};
+use steadfast_codec::{Decode, Encode, layout, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody, Repeated};
 use steadfast_io::transport::frame::PeerRequestKind;
 
@@ -19,10 +19,8 @@ use super::{PubSubBroker, SubscriptionKind};
 use crate::events::EventsHandle;
 
 /// Asks a peer about its clients' subscriptions. The response lists names or counts, as the query says.
-pub(crate) const PUBSUB_QUERY: PeerCall<PubSubQuery, RawBody> = PeerCall::new(PeerRequestKind::PubSubQuery)
-    .needs(Feature::PubSub)
-    .request_version(1)
-    .timeout(Duration::from_secs(1));
+pub(crate) const PUBSUB_QUERY: PeerCall<PubSubQuery, RawBody> =
+    PeerCall::new(PeerRequestKind::PubSubQuery).request_version(1).timeout(Duration::from_secs(1));
 
 /// A question about the subscriptions of one node's clients.
 #[derive(Debug)]

@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::Feature;
 use steadfast_codec::types::Database;
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::node::elapsed_ms;
@@ -55,9 +54,6 @@ impl<'a> EventsHandle<'a> {
             }
             let (feed, started) = (&self.inner.feed, Instant::now());
             self.inner.replicas.all_data_shard_ids_in_cluster()?;
-            if !self.node.cluster_has(Feature::ChangePolls) {
-                return Err(RequestRefusal::OldRelease);
-            }
             let heads = feed.heads(|_| true, &HistoryRequest::SettledHead, deadline).await?;
             let position = format_position(feed.cluster(), &heads);
             let table = feed.ctx.routing_table();

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_codec::{Feature, layout, limits};
+use steadfast_codec::{layout, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody};
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use steadfast_raft::node::api::RequestRefusal;
@@ -151,14 +151,9 @@ impl ChangeFeed {
             }
             Err(RequestRefusal::Stopping { node: self.ctx.node_id() })
         };
-        timeout_at(deadline, attempts).await.unwrap_or_else(|_elapsed| {
-            if self.replicas.get(shard).is_none()
-                && !self.ctx.routing_table().cluster_map().release().has(Feature::RemoteWatches)
-            {
-                return Err(RequestRefusal::OldRelease);
-            }
-            Err(RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })
-        })
+        timeout_at(deadline, attempts)
+            .await
+            .unwrap_or_else(|_elapsed| Err(RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) }))
     }
 
     /// Returns the page of events at `from`, or else the page with the smallest gap. `None`: no other replica responds.

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, join3};
 use parking_lot::Mutex;
+use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, ShardId};
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::replica::history::WatchEventCursor;
 use steadfast_state::entry::meta::ShardRecord;
@@ -80,10 +80,9 @@ impl InvalidationFeed {
     pub fn catch_up<'a>(&'a self, is_chosen: &'a (dyn Fn(&ShardRecord) -> bool + Sync)) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let deadline = Instant::now() + SILENCE_MAX;
-            // Nodes that know no commits across shards do not know the request that waits for them either.
-            let may_cross = self.feed.ctx.routing_table().cluster_map().release().has(Feature::CrossShardRequests);
-            let request = if may_cross { HistoryRequest::SettledHead } else { HistoryRequest::Head };
-            let Ok(heads) = self.feed.heads(is_chosen, &request, deadline).await else { return false };
+            let Ok(heads) = self.feed.heads(is_chosen, &HistoryRequest::SettledHead, deadline).await else {
+                return false;
+            };
             let reach = async |(shard, head): (ShardId, WatchEventCursor)| {
                 self.reported_of(shard).subscribe().wait_for(|cursor| head <= *cursor).await.is_ok()
             };

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
+use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_state::commands::wait::{AwaitedKey, BlockingSpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
@@ -108,7 +108,7 @@ impl BlockingCall {
                 // Only the logged read creates the consumer.
                 taken = self.try_pop(self.call.clone()).await?;
                 self.saw_nothing = taken.is_none();
-            } else if taken.is_none() && is_poll_due && self.node.cluster_has(Feature::RecordedPolls) {
+            } else if taken.is_none() && is_poll_due {
                 self.log_empty_poll();
             }
             Ok(taken)
@@ -134,9 +134,6 @@ impl BlockingCall {
     }
 
     async fn has_new_consumer(&mut self) -> Result<bool, RequestError> {
-        if !self.node.cluster_has(Feature::ConsumerProbes) {
-            return Ok(false);
-        }
         let is_missing = |reply: &RedisReply| *reply == RedisReply::Integer(0);
         let (missing, _) =
             self.find_reply(self.call.consumer_probes(), ReadConsistency::Linearizable, is_missing).await?;

@@ -1,6 +1,5 @@
 //! The reads by which a node checks keys for its blocked clients.
 
-use steadfast_codec::Feature;
 use steadfast_raft::node::api::{ReadConsistency, RequestError};
 use steadfast_state::entry::call::{LookupMode, RedisCall, RedisReply};
 use tokio::time::Instant;
@@ -17,10 +16,8 @@ pub(super) async fn run_probes(
     consistency: ReadConsistency,
     deadline: Instant,
 ) -> Result<Vec<RedisReply>, RequestError> {
-    if node.cluster_has(Feature::KeyLookups) {
-        for probe in &mut probes {
-            probe.lookup_mode = LookupMode::Probe;
-        }
+    for probe in &mut probes {
+        probe.lookup_mode = LookupMode::Probe;
     }
     Ok(node.keys().run_calls(&mut probes, consistency, deadline).await?.body)
 }

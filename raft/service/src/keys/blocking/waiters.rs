@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use steadfast_codec::layout;
 use steadfast_codec::types::{Database, Key, NodeId};
-use steadfast_codec::{Feature, layout};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::replica::waits::RemoteWaiters;
@@ -34,7 +34,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::census::{ANSWER_TIMEOUT, Census, CensusChanges, CensusExchange, CensusUpdate, forget_if_silent};
 
 pub(crate) const WAITERS: PeerCall<CensusUpdate<WaiterRow>, bool> =
-    PeerCall::new(PeerRequestKind::Waiters).needs(Feature::WaiterCensus).timeout(ANSWER_TIMEOUT);
+    PeerCall::new(PeerRequestKind::Waiters).timeout(ANSWER_TIMEOUT);
 
 /// For how long an item is left to a client that has waited longer. Its node may hang.
 pub(super) const PATIENCE: Duration = Duration::from_millis(500);

@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 use rand::RngExt as _;
-use steadfast_codec::Feature;
 use steadfast_codec::types::{GroupId, ShardId, Slot};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
@@ -30,10 +29,8 @@ use crate::latency::LatencyHistogram;
 
 pub(crate) mod history;
 
-pub(crate) const PROBE_HISTORY: PeerCall<ClockReading, ProbeReport> = PeerCall::new(PeerRequestKind::ProbeHistory)
-    .needs(Feature::HealthReports)
-    .request_version(1)
-    .timeout(Duration::from_millis(500));
+pub(crate) const PROBE_HISTORY: PeerCall<ClockReading, ProbeReport> =
+    PeerCall::new(PeerRequestKind::ProbeHistory).request_version(1).timeout(Duration::from_millis(500));
 
 /// The pause between the linearizability probe's passes, each of which uses one shard and asks one peer.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -83,7 +80,7 @@ impl StatusHandle<'_> {
         let table = self.inner.ctx.routing_table();
         let shards = table.cluster_map().shards().values().filter(|record| !record.slots.is_empty());
         let shards: Vec<_> = shards.map(|record| record.group.shard).collect();
-        if !self.node.cluster_has(Feature::HealthReports) || shards.is_empty() || self.inner.ctx.tasks.is_stopping() {
+        if !table.cluster_map().has_supported_release() || shards.is_empty() || self.inner.ctx.tasks.is_stopping() {
             return;
         }
         let shard = shards[(pass + self.inner.ctx.node_id().0 as usize) % shards.len()];

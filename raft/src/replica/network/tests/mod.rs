@@ -43,7 +43,7 @@ async fn start_transport(fabric: &SimNetwork, node: u32, handle: PeerRequestHand
         peer: node_address(node),
         http: String::new(),
         zone: String::new(),
-        build: String::new(),
+        build: env!("CARGO_PKG_VERSION").to_owned(),
     };
     let callbacks = TransportCallbacks {
         has_left: Arc::new(|_| false),

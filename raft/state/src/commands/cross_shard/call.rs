@@ -15,7 +15,6 @@ use steadfast_codec::types::{LogTime, Revision, ShardId};
 use super::keyspace::{CrossShardKeyspace, Interruption, too_large_to_copy};
 use super::split::ReplyMerge;
 use super::workspace::{ExpiringValue, PartWrite, PartWriteResult, reply_of};
-use crate::commands::key::exists::DBSIZE;
 use crate::commands::key::sort;
 use crate::commands::list::pop::{LPOP, RPOP};
 use crate::commands::list::push::{LPUSH, RPUSH};
@@ -96,11 +95,6 @@ impl CrossShardKeyspace {
         call: &RedisCall,
         context: CommandContext,
     ) -> Result<RedisReply, Failure> {
-        if call.name() == DBSIZE.name {
-            // Before release 0.6, the call itself would count the keys that have expired since the shard's last entry.
-            let keys = self.totals(shard)?.dbs.get(usize::from(call.db.number())).map_or(0, |(keys, _)| *keys);
-            return Ok(RedisReply::Integer(keys.cast_signed()));
-        }
         let write = self.call_as_write(call, context);
         let reply = match self.predict(shard, call, &write)? {
             None => self.run_writes(shard, vec![write], usize::MAX)?.pop().and_then(reply_of),

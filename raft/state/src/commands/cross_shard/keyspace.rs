@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use smallvec::SmallVec;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision, ShardId, Slot};
-use steadfast_codec::{Decode, Encode, Feature, limits};
+use steadfast_codec::{Decode, Encode, limits};
 
 use super::mirror::Mirrors;
 use super::workspace::{
@@ -242,8 +242,7 @@ impl CrossShardKeyspace {
     /// `may_move_shares`: nobody else moves shares until the batch has ended, or it is never committed.
     #[must_use]
     pub fn with_quotas(self, namespaces: Arc<NamespaceTable>, may_move_shares: bool) -> Self {
-        let has_shares = self.release.has(Feature::PooledShares)
-            && namespaces.list().iter().any(|it| it.divided_quota_bytes().is_some());
+        let has_shares = namespaces.list().iter().any(|it| it.divided_quota_bytes().is_some());
         Self { quotas: has_shares.then_some(namespaces), may_move_shares, ..self }
     }
 
@@ -405,7 +404,7 @@ impl CrossShardKeyspace {
                 self.participant(shard)?.writes.push(RecordedWrite { savepoint, encoded, effect });
             }
         }
-        // As one call's failure, this refusal would divide a transaction. Workspaces of release 0.5 send no other type.
+        // As one call's failure, this refusal would divide a transaction.
         let is_refusal = |it: &PartWriteResult| matches!(it, PartWriteResult::Failed(why) if *why == Failure::from(RestoreRefusal::Following));
         if outcomes.iter().any(is_refusal) {
             return Err(self.interrupt(Interruption::Following));
@@ -497,20 +496,12 @@ impl CrossShardKeyspace {
         for (shard, keys) in self.group_by_shard(keys, Key::as_bytes) {
             let slots = &mut self.participant(shard)?.slots;
             keys.iter().for_each(|key| slots.insert_key(key.as_bytes()));
-            let request = if self.release < ReleaseVersion::V0_4 {
-                WorkspaceRequest::Revisions
-            } else {
-                WorkspaceRequest::Ownerships
-            };
-            let reply = self.ask(shard, &request(keys.clone()))?;
-            if let WorkspaceReply::Ownerships(ownerships) = reply {
-                found.extend(keys.into_iter().zip(ownerships));
-            } else if let WorkspaceReply::Revisions(revisions) = reply {
-                let unowned = revisions.into_iter().map(|revision| KeyOwnership { revision, owner: None });
-                found.extend(keys.into_iter().zip(unowned));
-            } else {
+            let WorkspaceReply::Ownerships(ownerships) =
+                self.ask(shard, &WorkspaceRequest::Ownerships(keys.clone()))?
+            else {
                 return Err(self.interrupt(Interruption::WorkspaceLost));
-            }
+            };
+            found.extend(keys.into_iter().zip(ownerships));
         }
         Ok(found)
     }
@@ -617,10 +608,8 @@ impl CrossShardKeyspace {
             return Err(self.interrupt(Interruption::SlowScript));
         };
         (self.budget.round_trips, self.round_trips) = (left, self.round_trips + 1);
-        let mut request = request.to_bytes();
-        if ReleaseVersion::V0_5 <= self.release {
-            request = WorkspaceRequest::WithOpenSavepoints { open: open.into_vec(), request }.to_bytes();
-        }
+        let request =
+            WorkspaceRequest::WithOpenSavepoints { open: open.into_vec(), request: request.to_bytes() }.to_bytes();
         let reply = match self.interruption {
             Some(Interruption::WorkspaceLost) => Err(Interruption::WorkspaceLost),
             Some(_) | None => self.client.send(shard, request),

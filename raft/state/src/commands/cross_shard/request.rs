@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{ReleaseVersion, Slot};
+use steadfast_codec::types::Slot;
 
 use super::keyspace::{CrossShardError, CrossShardKeyspace, CrossShardStepError, Interruption, TrafficBudget};
 use super::workspace::PartWrite;
@@ -77,7 +77,6 @@ impl CrossShardKeyspace {
         let mut ran = self.run_with_modifiers(request, run);
         if matches!(&ran, Err(CrossShardStepError::OverLimit(it)) if it.limit == NamespaceLimit::Quota)
             && request.modifiers().is_sequential
-            && ReleaseVersion::V0_5 <= self.release()
             && let [KeyCommand::Put { key: prefix, .. }] = &request.commands[..]
         {
             // The refused put has only used up a number. Its node borrows room for the shard of the prefix.
@@ -115,9 +114,7 @@ impl CrossShardKeyspace {
             Atomicity::Single => self.run_single(request),
             Atomicity::Transaction { otherwise, read_bytes_max } => {
                 let succeeded = self.conditions_hold(request)?;
-                if ReleaseVersion::V0_6 <= self.release() {
-                    self.revoke_leases_of_missed_updates(request, succeeded)?;
-                }
+                self.revoke_leases_of_missed_updates(request, succeeded)?;
                 let commands = if succeeded { &request.commands[..] } else { otherwise };
                 self.run_transaction(commands, succeeded, *read_bytes_max)
             }

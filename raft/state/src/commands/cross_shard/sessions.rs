@@ -4,11 +4,11 @@
 //! table is not told when a key is deleted or overwritten: it forgets such keys when the session's keys are pruned.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, ReleaseVersion, Revision};
-use steadfast_codec::{CollectMap, limits};
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Revision};
 
 use super::keyspace::{CrossShardKeyspace, CrossShardStepError, Interruption};
 use super::workspace::{KeyOwnership, PartWrite};
@@ -25,8 +25,6 @@ pub(super) struct ResolvedRequest<'a> {
     pub(super) request: Cow<'a, WriteRequest>,
     /// The number that the request's sequential key ends with.
     suffix: Option<u64>,
-    /// The revisions of the keys that the request names. Before 0.4, a key whose revision changes becomes ephemeral.
-    revisions_before: BTreeMap<Key, Revision>,
 }
 
 /// The ephemeral keys that the table of sessions lists for one session, sorted by what has become of them.
@@ -46,8 +44,7 @@ impl CrossShardKeyspace {
         request: &'a WriteRequest,
     ) -> Result<ResolvedRequest<'a>, CrossShardStepError> {
         let RequestModifiers { owner, is_sequential, .. } = request.modifiers();
-        let marking = owner.as_ref().filter(|_| self.keys_name_owners());
-        self.writing_for = marking.map(|owner| (owner.session, BTreeSet::new()));
+        self.writing_for = owner.as_ref().map(|owner| (owner.session, BTreeSet::new()));
         for fence in request.modifiers().fences() {
             if !self.fence_holds(fence)? {
                 return Err(CrossShardStepError::Session(SessionError::Fenced));
@@ -58,9 +55,7 @@ impl CrossShardKeyspace {
             let number = self.next_number()?;
             (*key, suffix) = (sequential_key(key, number), Some(number));
         }
-        let written = owner.iter().filter(|_| marking.is_none()).flat_map(|_| request.written_keys());
-        let revisions_before = self.ownerships(written)?.into_iter().map(|(key, it)| (key, it.revision)).collect_map();
-        Ok(ResolvedRequest { request, suffix, revisions_before })
+        Ok(ResolvedRequest { request, suffix })
     }
 
     fn next_number(&mut self) -> Result<u64, CrossShardStepError> {
@@ -84,17 +79,15 @@ impl CrossShardKeyspace {
 
     pub(super) fn apply_modifiers_after(
         &mut self,
-        ResolvedRequest { request, suffix, revisions_before }: ResolvedRequest<'_>,
+        ResolvedRequest { request, suffix }: ResolvedRequest<'_>,
         mut result: WriteResult,
     ) -> Result<WriteResult, CrossShardStepError> {
         let written = self.writing_for.take().into_iter().flat_map(|(_, keys)| keys);
         let WriteResult::Executed { results, .. } = &mut result else { return Ok(result) };
         results.extend(suffix.map(|number| KeyCommandResult::Session(SessionResult::Number(number).into())));
         let Some(owner) = &request.modifiers().owner else { return Ok(result) };
-        let mut stored = self.ownerships(written.chain(revisions_before.keys().cloned()))?;
-        stored.retain(|key, now| {
-            now.owner == Some(owner.session) || revisions_before.get(key).is_some_and(|before| *before != now.revision)
-        });
+        let mut stored = self.ownerships(written)?;
+        stored.retain(|_, now| now.owner == Some(owner.session));
         let keys = stored.into_iter().map(|(key, now)| EphemeralKey { key, revision: now.revision }).collect();
         self.attach_keys(owner, keys).map(|()| result)
     }
@@ -110,10 +103,6 @@ impl CrossShardKeyspace {
             unreachable!("no other session command needs a coordinator")
         }
         Ok(WriteResult::executed([KeyCommandResult::Session(SessionResult::Done.into())]))
-    }
-
-    fn keys_name_owners(&self) -> bool {
-        ReleaseVersion::V0_4 <= self.release()
     }
 
     /// Closes a session, and deletes its keys.
@@ -170,7 +159,7 @@ impl CrossShardKeyspace {
         for EphemeralKey { key, revision: stored_at } in keys {
             let KeyOwnership { revision, owner: its } = now[&key];
             if its.map_or(revision == stored_at, |its| its == owner.session) {
-                listed.unmarked.extend((its.is_none() && self.keys_name_owners()).then(|| key.clone()));
+                listed.unmarked.extend(its.is_none().then(|| key.clone()));
                 listed.kept.push(EphemeralKey { key, revision });
             } else {
                 listed.lost.push(key);

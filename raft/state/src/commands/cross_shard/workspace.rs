@@ -100,10 +100,9 @@ pub(super) enum WorkspaceRequest {
     },
     List(KeyRange),
     Totals,
-    Revisions(Vec<Key>),
     /// Looks for the stored result of an earlier request with this idempotency key.
     FindRecord(Idempotency),
-    /// Asks for the revisions and the owners of keys. Since 0.4, in place of `Revisions`.
+    /// Asks for the revisions and the owners of keys.
     Ownerships(Vec<Key>),
     /// Says whether the requests that follow are those of the source that the shard follows. Since 0.4.
     SetReplay(bool),
@@ -128,8 +127,6 @@ pub(super) enum WorkspaceReply {
     TooLarge,
     Listed(KeyPage),
     Totals(ShardTotals),
-    /// The revision of each key that was asked for; 0 for a key that does not exist.
-    Revisions(Vec<Revision>),
     Record(Option<IdempotencyRecord>),
     /// The idempotency key that was looked for cannot be used.
     Refused(IdempotencyError),
@@ -297,9 +294,6 @@ impl Workspace {
             WorkspaceRequest::List(range) => WorkspaceReply::Listed(range.list(&self.keyspace)),
             WorkspaceRequest::Totals => WorkspaceReply::Totals(ShardTotals::of(&self.keyspace)),
             WorkspaceRequest::ExpiringHashes => WorkspaceReply::ExpiringHashes(self.keyspace.count_expiring_hashes()),
-            WorkspaceRequest::Revisions(keys) => {
-                WorkspaceReply::Revisions(keys.iter().map(|key| revision_of(&self.keyspace, key)).collect())
-            }
             WorkspaceRequest::Ownerships(keys) => {
                 WorkspaceReply::Ownerships(keys.iter().map(|key| KeyOwnership::of(&self.keyspace, key)).collect())
             }
@@ -348,7 +342,7 @@ impl Workspace {
             Err(violation) => return PartWriteResult::OverLimit(violation),
         };
         if let Some(why) = result.call_replies().next().and_then(RedisReply::failure) {
-            return PartWriteResult::Failed(why.clone().for_release(self.keyspace.release()));
+            return PartWriteResult::Failed(why.clone());
         }
         let effect = (revision < self.keyspace.revision()).then(|| WriteEffect {
             revision: self.keyspace.revision(),
@@ -367,8 +361,7 @@ impl Workspace {
 pub(super) fn reply_of(outcome: PartWriteResult) -> Option<RedisReply> {
     match outcome {
         PartWriteResult::Ran { result, .. } => result.into_call_replies()?.pop(),
-        // A workspace of release 0.3 has one kind for all limits.
-        PartWriteResult::Failed(why) => Some(why.with_kind_of_limit().into()),
+        PartWriteResult::Failed(why) => Some(why.into()),
         PartWriteResult::OverLimit(violation) => Some(Failure::from(&violation).into()),
     }
 }
@@ -570,7 +563,7 @@ layout!(enum WorkspaceRequest, "request to a workspace" {
     3 => Fetch { bytes_max, keys: LIST32 },
     4 => List(range),
     5 => Totals,
-    6 => Revisions(keys: LIST32),
+    // 6 is retired.
     7 => FindRecord(request),
     8 => Ownerships(keys: LIST32),
     9 => SetReplay(is_replay),
@@ -585,7 +578,7 @@ layout!(enum WorkspaceReply, "reply of a workspace" {
     4 => TooLarge,
     5 => Listed(page),
     6 => Totals(totals),
-    7 => Revisions(revisions: LIST32),
+    // 7 is retired.
     8 => Record(record),
     9 => Refused(error),
     10 => Ownerships(ownerships: LIST32),

@@ -4,7 +4,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Slot};
+use steadfast_codec::types::{Database, Key, LogTime, Slot};
 use steadfast_codec::{Decode, Encode, layout, limits};
 
 use self::digest::KeyDigest;
@@ -20,6 +20,7 @@ use crate::keyspace::checkpoints::slot_of_checkpoint;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{KeyspaceReadView, KeyspaceWriteView};
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 
 pub mod digest;
 pub mod patch;
@@ -132,7 +133,6 @@ const ADD: CommandSpec = CommandSpec {
     name: "FOLLOW.ADD",
     summary: "Stores a key, unless it exists.",
     handler: CommandHandler::Write(|args| {
-        args.raise_required_release(ReleaseVersion::V0_5);
         let (key, patch) = (args.next_key()?, decode::<KeyPatch>(args.next_bytes()?)?);
         args.write(|edit| {
             if edit.get(&key).is_none() {
@@ -148,7 +148,6 @@ const STAGE: CommandSpec = CommandSpec {
     name: "FOLLOW.STAGE",
     summary: "Begins or continues a staging key.",
     handler: CommandHandler::Write(|args| {
-        args.raise_required_release(ReleaseVersion::V0_5);
         let (key, patch) = (args.next_key()?, decode::<KeyPatch>(args.next_bytes()?)?);
         args.write(|edit| {
             if !patch.is_new() && edit.get(&key).is_none() && !edit.is_replaying_source() {
@@ -168,7 +167,6 @@ const NAME: CommandSpec = CommandSpec {
     keys: KeySpec::TWO,
     cost: CommandCost::ARGUMENTS.short_reply(),
     handler: CommandHandler::Write(|args| {
-        args.raise_required_release(ReleaseVersion::V0_5);
         let (key, staging) = (args.next_key()?, args.next_key()?);
         let (deadline, if_absent): (_, bool) = decode(args.next_bytes()?)?;
         args.write(|edit| {
@@ -188,7 +186,6 @@ const CLEAR_RANGE: CommandSpec = CommandSpec {
     synopsis: "slots range",
     summary: "Deletes the keys of some slots within a range.",
     handler: CommandHandler::Write(|args| {
-        args.raise_required_release(ReleaseVersion::V0_5);
         let slots: SlotRanges = decode(args.next_bytes()?)?;
         let SortKeyRange { from, to, spared } = decode(args.next_bytes()?)?;
         args.write(|edit| {
@@ -206,7 +203,6 @@ const FORGET_CLIENTS: CommandSpec = CommandSpec {
     summary: "Drops a shard's sessions, ephemeral keys and idempotency records. The key only selects the shard.",
     cost: CommandCost::UNBOUNDED.short_reply(),
     handler: CommandHandler::Write(|args| {
-        args.raise_required_release(ReleaseVersion::V0_5);
         args.next_key()?;
         args.write(|edit| {
             check_replaying(edit)?.forget_clients();
@@ -221,7 +217,6 @@ const DIGEST_AS_OF: CommandSpec = CommandSpec {
     synopsis: "key options",
     summary: "Returns the digest of a key or of its length, by the source's clock.",
     handler: CommandHandler::Read(|args| {
-        args.raise_required_release(ReleaseVersion::V0_5);
         let key = args.next_key()?;
         let (now, is_of_length): (_, bool) = decode(args.next_bytes()?)?;
         args.read(|view| {
@@ -247,7 +242,6 @@ const BYTES: CommandSpec = CommandSpec {
     synopsis: "key [prefix]",
     summary: "Returns the accounted bytes of a key, or of all keys with a prefix in its shard and database.",
     handler: CommandHandler::Read(|args| {
-        args.raise_required_release(ReleaseVersion::V0_5);
         let key = args.next_key()?;
         let prefix = (0 < args.remaining()).then(|| args.next_bytes().cloned()).transpose()?;
         args.read(|view| {
@@ -267,7 +261,6 @@ const PATCH_ALL: CommandSpec = CommandSpec {
     summary: "Applies patches for the cost of one call. If one fails, those before it stay.",
     keys: KeySpec::PAIRS,
     handler: CommandHandler::Write(|args| {
-        args.raise_required_release(ReleaseVersion::V0_5);
         let mut patches = Vec::with_capacity(args.remaining() / 2);
         while 0 < args.remaining() {
             patches.push((args.next_key()?, decode::<KeyPatch>(args.next_bytes()?)?));
@@ -284,7 +277,6 @@ const REVISIONS: CommandSpec = CommandSpec {
     synopsis: "key",
     summary: "Returns the revision of a key, that of its last known write, and the highest that it may have had.",
     handler: CommandHandler::Read(|args| {
-        args.raise_required_release(ReleaseVersion::V0_6);
         let key = args.next_key()?;
         args.read(|view| {
             let keyspace = view.stored_keyspace();
@@ -301,7 +293,6 @@ const GET_NOTE: CommandSpec = CommandSpec {
     synopsis: "key id",
     summary: "Returns the sequence and the reply of an idempotency record. The key only selects the shard.",
     handler: CommandHandler::Read(|args| {
-        args.raise_required_release(ReleaseVersion::V0_6);
         let (_, id) = (args.next_key()?, decode::<u128>(args.next_bytes()?)?);
         args.read(|view| {
             let Some((sequence, text)) = view.stored_keyspace().idempotency.note(id) else {
@@ -318,7 +309,6 @@ const SET_NOTE: CommandSpec = CommandSpec {
     synopsis: "key text",
     summary: "Returns a text, which the idempotency record of its request then keeps. The key only selects the shard.",
     handler: CommandHandler::Read(|args| {
-        args.raise_required_release(ReleaseVersion::V0_6);
         let (_, text) = (args.next_key()?, args.next_bytes()?.clone());
         args.read(|_| Ok(RedisReply::Bytes(text)))
     }),
@@ -364,9 +354,8 @@ fn check_replaying<'a, 'b>(edit: &'a mut KeyspaceWriteView<'b>) -> Result<&'a mu
     if edit.is_replaying_source() { Ok(edit) } else { Err("the cluster follows nothing".into()) }
 }
 
-/// Release 0.4 took patches and checkpoints only from a replicator.
 fn check_loading<'a, 'b>(edit: &'a mut KeyspaceWriteView<'b>) -> Result<&'a mut KeyspaceWriteView<'b>, Failure> {
-    if ReleaseVersion::V0_5 <= edit.release() { Ok(edit) } else { check_replaying(edit) }
+    if edit.follows(Rule::PatchesWithoutReplicator) { Ok(edit) } else { check_replaying(edit) }
 }
 
 /// Charges enough to move a long digest into the background, and too little to refuse it there.
@@ -437,12 +426,7 @@ impl RedisCall {
         Self::of_following(&FORGET_CLIENTS, Database::ZERO, vec![name_in_slot(slot).into()])
     }
 
-    /// Returns the call whose reply is an encoded [`KeyDigest`], or nil.
-    pub fn digest(key: &Key) -> Self {
-        Self::of_following(&DIGEST, key.db(), vec![name_of(key)])
-    }
-
-    /// Like [`Self::digest`], but `now` decides what has expired.
+    /// Returns the call whose reply is an encoded [`KeyDigest`], or nil. `now` decides what has expired.
     pub fn digest_as_of(key: &Key, now: LogTime, is_of_length: bool) -> Self {
         Self::of_following(&DIGEST_AS_OF, key.db(), vec![name_of(key), (now, is_of_length).to_bytes()])
     }

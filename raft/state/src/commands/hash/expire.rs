@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use steadfast_codec::types::{LogTime, ReleaseVersion, Value};
+use steadfast_codec::types::{LogTime, Value};
 
 use super::HashReadView;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, NOT_AN_INTEGER, RedisArgParser, SECOND_MS, parse_integer};
@@ -387,7 +387,6 @@ impl FieldExpiryOptions {
                     return Err("Only one of FXX or FNX arguments can be specified".into());
                 }
                 (b"NX" | b"XX", HashFieldArgsKind::Pairs) if key_must_exist.is_none() => {
-                    args.raise_required_release(ReleaseVersion::V0_3);
                     key_must_exist = Some(option == b"XX");
                 }
                 (b"FNX", HashFieldArgsKind::Pairs) => must_exist = Some(false),

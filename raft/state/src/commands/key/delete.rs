@@ -1,6 +1,5 @@
 //! Deleting keys, by name or by prefix.
 
-use steadfast_codec::types::ReleaseVersion;
 use steadfast_codec::{Decode, SlotSet, limits};
 
 use crate::commands::args::SYNTAX_ERROR;
@@ -25,12 +24,8 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
         let mut slots = None;
         let takes_all = match args.next_word_uppercased().as_deref() {
             None => false,
-            Some("ALL") => {
-                args.raise_required_release(ReleaseVersion::V0_3);
-                true
-            }
+            Some("ALL") => true,
             Some("SLOTS") => {
-                args.raise_required_release(ReleaseVersion::V0_6);
                 slots = Some(SlotSet::from_bytes(args.next_bytes()?.clone()).or(Err(SYNTAX_ERROR))?);
                 true
             }

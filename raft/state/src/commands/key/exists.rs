@@ -1,6 +1,6 @@
 //! Existence and types of keys.
 
-use steadfast_codec::types::{Key, ReleaseVersion, ValueMetadata};
+use steadfast_codec::types::{Key, ValueMetadata};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::commands::cost::CommandCost;
@@ -9,6 +9,7 @@ use crate::commands::{CommandHandler, CommandSpec, KeySpec, KeySplit};
 use crate::entry::call::RedisReply;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 
 pub(crate) const EXISTS: CommandSpec = CommandSpec {
     name: "EXISTS",
@@ -49,7 +50,7 @@ pub const KEYVERSION: CommandSpec = CommandSpec {
 /// key has run out.
 fn unrevised_state(view: &KeyspaceReadView<'_>, key: &Key) -> u64 {
     let stored = view.get(key).or_else(|| view.stored_keyspace().unexpired_miss_lease(key));
-    let Some(stored) = stored.filter(|_| ReleaseVersion::V0_4 <= view.release()) else { return 0 };
+    let Some(stored) = stored.filter(|_| view.follows(Rule::UnrevisedChangesAreSeen)) else { return 0 };
     let hash = HashReadView::find(view, key).ok().flatten();
     let expired_fields = hash.map_or(0, |hash| (hash.stored_fields().len() - hash.live_count()) as u64);
     let ValueMetadata { flags, is_stale, is_claimed } = stored.as_string().map(|it| it.metadata()).unwrap_or_default();
@@ -69,7 +70,7 @@ pub const DBSIZE: CommandSpec = CommandSpec {
     handler: CommandHandler::Read(|args| {
         let db = args.db();
         args.read(|view| {
-            let is_old = view.release() < ReleaseVersion::V0_6;
+            let is_old = !view.follows(Rule::OnlyListedKeysCount);
             Ok(RedisReply::from_count(if is_old { view.len(db) } else { view.stored_keyspace().count_keys(db).0 }))
         })
     }),

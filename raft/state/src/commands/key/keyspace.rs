@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Database, ReleaseVersion, ShardId};
+use steadfast_codec::types::{Database, ShardId};
 use steadfast_codec::{Encode, SlotSet, limits};
 
 use super::cursors::ShardScanCursors;
@@ -14,7 +14,7 @@ use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_cursor, parse_in
 use crate::commands::cross_shard::keyspace::CrossShardKeyspace;
 use crate::commands::cross_shard::workspace::{KeyPage, KeyRange, ShardTotals};
 use crate::commands::glob::{glob_matches, literal_prefix};
-use crate::commands::{redis_version, run_read_call};
+use crate::commands::{REDIS_VERSION, run_read_call};
 use crate::context::{CommandContext, ItemVisitBudget, SeededRng};
 use crate::entry::access::UserRights;
 use crate::entry::call::{RedisCall, RedisReply};
@@ -357,21 +357,16 @@ impl KeyspaceRequest<'_> {
 
     /// Returns `INFO`: the node's sections, or else the fields that a shard knows. Those about the data are left out
     /// unless the shard `has_all_keys`.
-    pub(crate) fn info(
-        &mut self,
-        release: ReleaseVersion,
-        has_all_keys: bool,
-        of_node: Option<String>,
-    ) -> Result<RedisReply, Failure> {
+    pub(crate) fn info(&mut self, has_all_keys: bool, of_node: Option<String>) -> Result<RedisReply, Failure> {
         let mut sections = vec![
-            ("Server", format!("redis_version:{}\r\n", redis_version(release))),
+            ("Server", format!("redis_version:{REDIS_VERSION}\r\n")),
             ("Persistence", "loading:0\r\n".to_owned()),
             ("Replication", "role:master\r\n".to_owned()),
         ];
         let is_asked = |name: &str| (of_node.is_none() || name == "Keyspace") && is_info_section_asked(self.args, name);
         if has_all_keys && (is_asked("Memory") || is_asked("Keyspace")) {
             let (totals, mut dbs) = (self.keys.totals(self.cursors.shards())?, String::new());
-            let has_hashes = ReleaseVersion::V0_6 <= release && is_asked("Keyspace");
+            let has_hashes = is_asked("Keyspace");
             let hashes = has_hashes.then(|| self.keys.count_expiring_hashes(self.cursors.shards())).transpose()?;
             for db in Database::all() {
                 let counts = totals.iter().map(|shard| shard.dbs[usize::from(db.number())]);

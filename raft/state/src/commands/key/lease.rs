@@ -7,7 +7,7 @@
 //! ```
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion, TtlMs};
+use steadfast_codec::types::{Key, LogTime, TtlMs};
 
 use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
@@ -15,6 +15,7 @@ use crate::entry::call::RedisReply;
 use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 
 pub const MISSLEASE: CommandSpec = CommandSpec {
     name: "MISSLEASE",
@@ -45,7 +46,7 @@ pub const MISSLEASE: CommandSpec = CommandSpec {
 /// Revokes the lease on a missing key that is given a deadline in the past, since that is a way to delete a key.
 pub(crate) fn revoke_lease_if_past(edit: &mut KeyspaceWriteView<'_>, key: &Key, deadline: Option<LogTime>) {
     let is_past = deadline.is_some_and(|deadline| deadline <= edit.now());
-    if is_past && ReleaseVersion::V0_5 <= edit.release() && edit.miss_lease(key).is_some() {
+    if is_past && edit.follows(Rule::PastDeadlineRevokesLease) && edit.miss_lease(key).is_some() {
         edit.remove(key);
     }
 }
@@ -53,7 +54,7 @@ pub(crate) fn revoke_lease_if_past(edit: &mut KeyspaceWriteView<'_>, key: &Key, 
 /// Revokes the lease on a key that an update, such as `SET XX`, has not found. The update's sender has newer data than
 /// the lease's holder may have fetched.
 pub(crate) fn revoke_lease_for_missed_update(edit: &mut KeyspaceWriteView<'_>, key: &Key) {
-    if ReleaseVersion::V0_6 <= edit.release() && edit.miss_lease(key).is_some() {
+    if edit.follows(Rule::MissedUpdateRevokesLease) && edit.miss_lease(key).is_some() {
         edit.remove(key);
     }
 }

@@ -1,7 +1,5 @@
 //! A key's encoding and memory usage.
 
-use steadfast_codec::types::ReleaseVersion;
-
 use crate::commands::args::{SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::set::order::INTSET_MEMBERS_MAX;
@@ -35,7 +33,6 @@ pub(crate) const OBJECT: CommandSpec = CommandSpec {
                 return args.read(|view| Ok(view.get(&key).map_or(RedisReply::Nil, |_| RedisReply::Integer(1))));
             }
             "IDLETIME" => {
-                args.raise_required_release(ReleaseVersion::V0_4);
                 // The state knows nothing of reads. A node that runs the call as a read puts in what all have seen.
                 return args.read(|view| Ok(view.get(&key).map_or(RedisReply::Nil, |_| RedisReply::Integer(0))));
             }

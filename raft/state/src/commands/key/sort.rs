@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Database, Key, ReleaseVersion, Slot};
+use steadfast_codec::types::{Database, Key, Slot};
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
@@ -22,6 +22,7 @@ use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::collection::{Collection, KeyContent};
 use crate::values::list::List;
 
@@ -241,11 +242,11 @@ impl SortArgs {
         Ok(items.drain(self.page_among(items.len())).collect())
     }
 
-    /// Whether only the requested page need be read. Earlier releases counted all items against the limit on work.
+    /// Whether only the requested page need be read.
     fn keeps_stored_order(&self, collection: &Collection, stores: bool, view: &KeyspaceReadView<'_>) -> bool {
         self.by.as_ref().is_some_and(|by| !by.contains(&b'*'))
             && !(stores && matches!(collection, Collection::Set(_)))
-            && ReleaseVersion::V0_5 <= view.release()
+            && view.follows(Rule::UnsortedSortChargedByPage)
     }
 
     fn unsorted_page(&self, collection: &Collection, view: &KeyspaceReadView<'_>) -> Result<Vec<Bytes>, Failure> {

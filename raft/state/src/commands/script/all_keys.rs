@@ -1,7 +1,7 @@
 //! A script's commands about all keys, such as `KEYS` and `FLUSHDB`.
 
 use bytes::Bytes;
-use steadfast_codec::types::{Database, ReleaseVersion};
+use steadfast_codec::types::Database;
 
 use super::{READ_ONLY, SEVERAL_SHARDS, ScriptKeyScope, ScriptScratchKeyspace, WRONG_ARITY};
 use crate::commands::key::keyspace::{self, AllKeys, KeyspaceCommand, KeyspaceRequest};
@@ -44,7 +44,7 @@ impl ScriptScratchKeyspace {
             KeyspaceCommand::RandomKey => request.random_key(),
             KeyspaceCommand::Keys => request.keys(),
             KeyspaceCommand::Scan => request.scan(),
-            KeyspaceCommand::Info => request.info(release, has_all_keys && slots.is_none(), host.info(args)),
+            KeyspaceCommand::Info => request.info(has_all_keys && slots.is_none(), host.info(args)),
             KeyspaceCommand::FlushDb => self.flush(args, [self.db]),
             KeyspaceCommand::FlushAll => self.flush(args, Database::all()),
             KeyspaceCommand::SwapDb if slots.is_some() => Err("SWAPDB is not allowed in cluster mode".into()),
@@ -75,11 +75,6 @@ impl ScriptScratchKeyspace {
     fn write_all_keys(&mut self, calls: impl IntoIterator<Item = RedisCall>) -> Result<RedisReply, Failure> {
         if self.is_read_only {
             return Err(READ_ONLY.into());
-        }
-        if self.release() < ReleaseVersion::V0_3 {
-            return Err(Failure::limit_exceeded(
-                "a flush in a script needs release 0.3 on all nodes; finish the upgrade",
-            ));
         }
         if let Some(undo) = &mut self.undo {
             undo.save_all(&self.keyspace);

@@ -49,7 +49,6 @@ use crate::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredA
 
 mod all_keys;
 mod precedence;
-mod reply;
 
 /// Redis's error for a request to kill a script while none runs.
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
@@ -250,7 +249,7 @@ impl ScriptScratchKeyspace {
         self.host.clone().unwrap_or_default()
     }
 
-    /// Has scripts run within `limits` instead of those of release 0.3.
+    /// Has scripts run within `limits` instead of the lowest ones.
     pub fn set_script_limits(&mut self, limits: ScriptLimits) {
         self.limits = limits;
     }
@@ -273,19 +272,12 @@ impl ScriptScratchKeyspace {
 
     /// Returns what a script may write. Two of the longest values always fit.
     fn write_limits(&self) -> RequestLimits {
-        match self.context.map_or(0, |context| context.value_bytes_max) {
-            ..=limits::VALUE_BYTES_MAX if self.release() < ReleaseVersion::V0_4 => {
-                RequestLimits { transaction_commands_max: limits::SCRIPT_WRITES_MAX, ..RequestLimits::V0_2 }
-            }
-            value_bytes_max if self.release() < ReleaseVersion::V0_4 => {
-                RequestLimits { value_bytes_max, request_bytes_max: 2 * value_bytes_max, ..RequestLimits::DEFAULT }
-            }
-            value_bytes_max => RequestLimits {
-                value_bytes_max,
-                request_bytes_max: self.limits.bytes_max.max(2 * value_bytes_max),
-                transaction_commands_max: self.limits.writes_max,
-                ..RequestLimits::DEFAULT
-            },
+        let value_bytes_max = self.context.map_or(0, |context| context.value_bytes_max);
+        RequestLimits {
+            value_bytes_max,
+            request_bytes_max: self.limits.bytes_max.max(2 * value_bytes_max),
+            transaction_commands_max: self.limits.writes_max,
+            ..RequestLimits::DEFAULT
         }
     }
 
@@ -388,7 +380,7 @@ impl ScriptScratchKeyspace {
             return Err(NOT_ALLOWED.into());
         }
         let call = RedisCall { operation: number, db: self.db, args, lookup_mode: self.lookup_mode };
-        let limits = RequestLimits { value_bytes_max: self.write_limits().value_bytes_max, ..RequestLimits::V0_2 };
+        let limits = RequestLimits { value_bytes_max: self.write_limits().value_bytes_max, ..RequestLimits::LOWEST };
         super::validate_call_within(&call, self.keyspace.release(), limits)
             .map_err(|why| if why.kind() == FailureKind::WrongArity { WRONG_ARITY.into() } else { why })?;
         if let Some(args) = call.geosearchstore_args() {
@@ -414,9 +406,6 @@ impl ScriptScratchKeyspace {
 
     /// Runs a script's read, whose reply no client gets. One that is too large for a brief run asks for a full run.
     fn read_for_script(&mut self, call: &RedisCall) -> RedisReply {
-        if self.release() < ReleaseVersion::V0_4 {
-            return self.read(call, 0);
-        }
         let output = self.read(call, if self.is_brief { 0 } else { self.limits.bytes_max });
         if !output.is_too_large() {
             return output;
@@ -724,8 +713,11 @@ impl ScriptScratchKeyspace {
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
         let (result, after) = run(&script, std::mem::take(self));
         *self = after;
-        let reply = result.map_err(|why| why.for_release(self.release()))?;
-        Ok(self.attach_published_messages(reply))
+        let reply = result?;
+        Ok(match std::mem::take(&mut self.published) {
+            none if none.is_empty() => reply,
+            messages => RedisReply::WithMessages(Box::new(reply), messages),
+        })
     }
 }
 

@@ -3,8 +3,6 @@
 //! Which keys a script takes from is known only once it runs. So it is undone when it is about to take such an item,
 //! and runs again after a pause. A script that only adds or reads never waits.
 
-use steadfast_codec::types::ReleaseVersion;
-
 use super::ScriptScratchKeyspace;
 use crate::entry::call::{RedisCall, RedisReply};
 use crate::entry::request::BatchExecutionContext;
@@ -33,8 +31,7 @@ impl ScriptScratchKeyspace {
 
     /// Ends the script, by a failure that it cannot catch, if `call` could take an item from a blocked client.
     pub(super) fn yield_to_blocked_clients(&mut self, call: &RedisCall) -> Result<(), Failure> {
-        let find = self.host.as_ref().and_then(|host| host.find_waiters.get());
-        let Some(find) = find.filter(|_| ReleaseVersion::V0_6 <= self.release()) else { return Ok(()) };
+        let Some(find) = self.host.as_ref().and_then(|host| host.find_waiters.get()) else { return Ok(()) };
         let probes = find(call, self.turn.yielded_ms);
         for probe in probes {
             if !matches!(self.read(&probe, 0), RedisReply::Integer(1..)) {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use steadfast_codec::types::{Key, ReleaseVersion};
+use steadfast_codec::types::Key;
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
@@ -12,6 +12,7 @@ use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::collection::KeyContent;
 use crate::values::map::{FieldMap, FieldPair};
 use crate::values::sequence::SequenceItemRef;
@@ -94,8 +95,8 @@ pub(crate) fn count_common_members(
         return Ok(RedisReply::Integer(0));
     };
     let mut visits = view.visit_budget();
-    // Earlier releases counted all members against the limit on work.
-    let charged = if view.release() < ReleaseVersion::V0_5 { smallest.len() } else { smallest.len().min(limit) };
+    let charged =
+        if !view.follows(Rule::IntersectionChargedToLimit) { smallest.len() } else { smallest.len().min(limit) };
     visits.charge(charged.saturating_mul(sets.len()))?;
     let mut count = 0;
     for (index, member) in smallest.iter().enumerate() {

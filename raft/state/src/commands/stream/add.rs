@@ -13,6 +13,7 @@ use crate::context::ItemVisitBudget;
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::stream::id::{StreamEntryId, parse_id_part};
 use crate::values::stream::{Stream, StreamMetadata, entry_fits_value_size_limit};
 
@@ -46,7 +47,7 @@ pub(crate) const XTRIM: CommandSpec = CommandSpec {
                 }
                 "LIMIT" if 0 < args.remaining() => limit = Some(parse_trim_limit(args)?),
                 _ if policy.is_none() => {
-                    policy = Some(ReferencePolicy::from_option(option.as_bytes(), args).ok_or(SYNTAX_ERROR)?)
+                    policy = Some(ReferencePolicy::from_option(option.as_bytes()).ok_or(SYNTAX_ERROR)?)
                 }
                 _ => return Err(SYNTAX_ERROR),
             }
@@ -106,7 +107,7 @@ pub(crate) const XSETID: CommandSpec = CommandSpec {
         args.write(|edit| {
             let max_deleted_id = edit.get_typed::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?.metadata().max_deleted_id;
             // An ID would be given twice. A source that has allowed it is followed all the same.
-            if last < max_deleted_id && ReleaseVersion::V0_6 <= edit.release() && !edit.is_replaying_source() {
+            if last < max_deleted_id && edit.follows(Rule::XsetidHeedsDeletions) && !edit.is_replaying_source() {
                 return Err("The ID specified in XSETID is smaller than current max_deleted_entry_id".into());
             }
             edit.update_collection(&key, |stream: &mut Stream| {
@@ -243,7 +244,11 @@ impl StreamTrimOptions {
         if self.is_approximate && (count < all.len() || limit < count) {
             // Nodes are counted from the first entry ever added, so earlier trims may have left the oldest one in part.
             let gone = stream.metadata().entries_added.saturating_sub(all.len() as u64) % NODE_ENTRIES as u64;
-            let gone = if release < ReleaseVersion::V0_6 { 0 } else { usize::try_from(gone).expect("it is small") };
+            let gone = if !Rule::TrimCountsPartialNodes.holds_in(release) {
+                0
+            } else {
+                usize::try_from(gone).expect("it is small")
+            };
             count = ((gone + count.min(limit)) / NODE_ENTRIES * NODE_ENTRIES).saturating_sub(gone);
         }
         let groups = policy.groups(stream);
@@ -297,7 +302,7 @@ fn parse_xadd(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
             b"LIMIT" if 0 < args.remaining() => limit = Some(parse_trim_limit(args)?),
             b"IDMP" if 1 < args.remaining() => IdempotencyOption::parse(&mut once, "IDMP", args)?,
             b"IDMPAUTO" if 0 < args.remaining() => IdempotencyOption::parse(&mut once, "IDMPAUTO", args)?,
-            option => match ReferencePolicy::from_option(option, args) {
+            option => match ReferencePolicy::from_option(option) {
                 Some(named) if policy.is_none() => policy = Some(named),
                 Some(_) | None => break XaddIdSpec::parse(arg)?,
             },

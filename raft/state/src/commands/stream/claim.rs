@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
+use steadfast_codec::types::{Key, LogTime};
 
 use super::add::parse_ids;
 use super::delete::parse_counted_ids;
@@ -15,6 +15,7 @@ use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::stream::group::{ConsumerGroup, NEVER, PendingEntry};
 use crate::values::stream::id::StreamEntryId;
 use crate::values::stream::{Stream, StreamEntry, TOO_LARGE_HINT};
@@ -273,7 +274,7 @@ fn parse_xclaim(args: &mut RedisArgParser<'_>) -> WriteCommandResult {
         let (now, mut room) = (claim.time_in(edit), edit.reply_budget());
         let release = edit.release();
         // Redis 7.0 sends a delivery as a claim alone, and leaves its replicas' count of read entries behind.
-        let is_delivery = edit.is_replaying_source() && ReleaseVersion::V0_5 <= release;
+        let is_delivery = edit.is_replaying_source() && Rule::ReplayedClaimIsDelivery.holds_in(release);
         update_for_consumer(edit, &key, (&name, &consumer), |stream| {
             let (_, mut group) = require_group(Some(stream), &key, &name)?;
             let (mut claimed, mut outputs, mut gone) = (Vec::new(), Vec::new(), Vec::new());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, ReleaseVersion};
+use steadfast_codec::types::Key;
 
 use super::parse_group_or_consumer_name;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
@@ -58,15 +58,13 @@ pub(super) enum ReferencePolicy {
 
 impl ReferencePolicy {
     /// Returns the policy that the option just read names, if it names one.
-    pub(super) fn from_option(option: &[u8], args: &mut RedisArgParser<'_>) -> Option<Self> {
-        let policy = match option {
-            b"KEEPREF" => Self::Keep,
-            b"DELREF" => Self::Delete,
-            b"ACKED" => Self::OnlyAcknowledged,
-            _ => return None,
-        };
-        args.raise_required_release(ReleaseVersion::V0_3);
-        Some(policy)
+    pub(super) fn from_option(option: &[u8]) -> Option<Self> {
+        match option {
+            b"KEEPREF" => Some(Self::Keep),
+            b"DELREF" => Some(Self::Delete),
+            b"ACKED" => Some(Self::OnlyAcknowledged),
+            _ => None,
+        }
     }
 
     /// Returns the groups that a deletion under this policy must look at.
@@ -109,7 +107,7 @@ fn parse_deletion(args: &mut RedisArgParser<'_>, key: &Key, group: Option<Bytes>
             let too_few = "The `numids` parameter must match the number of arguments";
             ids = Some(parse_counted_ids(args, "Number of IDs must be a positive integer", too_few)?);
         } else {
-            let named = ReferencePolicy::from_option(option.as_bytes(), args).filter(|_| policy.is_none());
+            let named = ReferencePolicy::from_option(option.as_bytes()).filter(|_| policy.is_none());
             policy = Some(named.ok_or(SYNTAX_ERROR)?);
         }
     }

@@ -11,6 +11,7 @@ use crate::commands::cost::CommandCost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::group::{ConsumerGroup, PendingEntry};
 use crate::values::stream::id::{ID_BYTES, StreamEntryId};
@@ -28,9 +29,6 @@ pub(crate) const XLOAD: CommandSpec = CommandSpec {
         let (key, items) = (args.next_key()?, args.remaining_values()?);
         if !items.iter().all(|item| is_valid_record(item.as_bytes())) {
             return Err("an item is no part of a stream, as ITEMS returns them".into());
-        }
-        if items.iter().any(|item| is_producer_record(item.as_bytes())) {
-            args.raise_required_release(ReleaseVersion::V0_4);
         }
         args.write(|edit| {
             edit.update_collection(&key, |stream: &mut Stream| {
@@ -56,7 +54,7 @@ impl Stream {
         release: ReleaseVersion,
     ) -> (Vec<SequenceItemRef<'_>>, u64) {
         let (entries, added) = (self.all_entry_positions(), self.metadata().entries_added);
-        let derived_start = if release < ReleaseVersion::V0_4 {
+        let derived_start = if !Rule::ProducersAreExported.holds_in(release) {
             self.prefix_range(&[CONSUMER_PENDING]).start
         } else {
             self.producer_records_end()

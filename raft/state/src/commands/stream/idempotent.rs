@@ -1,7 +1,6 @@
 //! Adding a message at most once: `IDMP` and `IDMPAUTO` of `XADD`, and `XCFGSET`.
 
 use bytes::Bytes;
-use steadfast_codec::types::ReleaseVersion;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
 
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
@@ -67,7 +66,6 @@ impl IdempotencyOption {
         if option.is_some() {
             return Err(Failure::invalid_argument("syntax error, IDMP/IDMPAUTO specified multiple times"));
         }
-        args.raise_required_release(ReleaseVersion::V0_3);
         let mut hash = |what: &str| match &args.next_bytes()?[..] {
             [] => Err(Failure::from(format!("syntax error, {name} requires a non-empty {what} ID"))),
             id => Ok(xxh3_128(id)),

@@ -14,6 +14,7 @@ use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::group::{ConsumerGroup, StreamConsumer};
 use crate::values::stream::id::StreamEntryId;
@@ -153,7 +154,7 @@ fn consumer_info(
     let since = |time: LogTime| integer_reply(view.now().0.saturating_sub(time.0));
     // The node that answers lowers `idle` by the empty reads that are too recent for the stream's record.
     let idle = since(consumer.seen_at());
-    let inactive = (ReleaseVersion::V0_3 <= view.release())
+    let inactive = (view.follows(Rule::ConsumerActiveTime))
         .then(|| ("inactive", unless_never_active(consumer, since(consumer.active_at))));
     map_reply(
         [
@@ -219,7 +220,7 @@ fn full_group_info(
         let seen = integer_reply(consumer.seen_at().0);
         let active = unless_never_active(consumer, integer_reply(consumer.active_at.0));
         let mut parts = vec![("name", RedisReply::Bytes(name.to_bytes())), ("seen-time", seen)];
-        parts.extend((ReleaseVersion::V0_3 <= release).then_some(("active-time", active)));
+        parts.extend((Rule::ConsumerActiveTime.holds_in(release)).then_some(("active-time", active)));
         parts.extend([
             ("pel-count", pel_count),
             ("pending", RedisReply::List(pending.collect::<Result<_, Failure>>()?)),

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, ReleaseVersion};
+use steadfast_codec::types::Key;
 
 use super::args::RedisArgParser;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::KeyspaceWriteView;
+use crate::rules::Rule;
 use crate::values::stream::Stream;
 
 pub mod add;
@@ -31,7 +32,7 @@ pub(crate) fn parse_group_or_consumer_name(args: &mut RedisArgParser<'_>) -> Res
 
 /// Records a consumer's read or claim, for its idle time, unless it has just got an entry.
 fn record_poll(edit: &mut KeyspaceWriteView<'_>, key: &Key, group: &[u8], name: &[u8]) -> Result<(), Failure> {
-    if edit.release() < ReleaseVersion::V0_6 || edit.is_replaying_source() {
+    if !edit.follows(Rule::PollsAreRecorded) || edit.is_replaying_source() {
         return Ok(());
     }
     let polled = edit.get_typed::<Stream>(key)?.and_then(|stream| {

@@ -20,6 +20,7 @@ use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::FromStoredValue;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::stream::group::{ConsumerGroup, PendingEntry};
 use crate::values::stream::id::StreamEntryId;
 use crate::values::stream::{Stream, StreamEntry, TOO_LARGE_HINT};
@@ -36,7 +37,7 @@ pub(crate) const XREAD: CommandSpec = CommandSpec {
         args.read(|view| {
             let (mut read, mut page) = (Vec::new(), XreadPageBudget::new(view.reply_budget(), view.release()));
             // A short page would pass for the stream's end. Only a read of all is paged, if no reply could hold it.
-            page.may_end_early &= view.release() < ReleaseVersion::V0_6 || count == usize::MAX;
+            page.may_end_early &= !view.follows(Rule::StreamReadsAreWhole) || count == usize::MAX;
             for (key, after) in &streams {
                 let Some(stream) = view.get_typed::<Stream>(key)? else { continue };
                 let places = match after {
@@ -71,7 +72,7 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
         let (group, consumer) = asked.group.ok_or(none)?;
         args.write(|edit| {
             let reads_pending = asked.streams.iter().all(|(_, after)| matches!(after, XreadStart::Id(_)));
-            let is_unbounded = reads_pending && ReleaseVersion::V0_6 <= edit.release();
+            let is_unbounded = reads_pending && edit.follows(Rule::StreamReadsAreWhole);
             let count = if is_unbounded { asked.count } else { asked.count.min(DELIVERED_MAX) };
             let reader = ConsumerGroupReader {
                 release: edit.release(),
@@ -269,7 +270,6 @@ impl XreadArgs {
             b">" if for_group => Ok(XreadStart::Undelivered),
             b">" => Err("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.".into()),
             b"+" if !for_group => {
-                args.raise_required_release(ReleaseVersion::V0_3);
                 Ok(XreadStart::BeforeLast)
             }
             id => StreamEntryId::parse(id, 0).map(XreadStart::Id),
@@ -282,7 +282,6 @@ impl XreadArgs {
 }
 
 fn parse_min_idle_ms(args: &mut RedisArgParser<'_>) -> Result<u64, Failure> {
-    args.raise_required_release(ReleaseVersion::V0_3);
     let ms = parse_integer(args.next_bytes()?);
     let ms = ms.ok_or(Failure::invalid_argument("min-idle-time is not an integer or out of range"))?;
     u64::try_from(ms).or(Err(Failure::invalid_argument("min-idle-time must be a positive integer")))
@@ -309,7 +308,7 @@ struct XreadPageBudget {
 
 impl XreadPageBudget {
     fn new(budget: ReplyBudget, release: ReleaseVersion) -> Self {
-        let (bytes, is_old) = (budget.remaining_bytes(), release < ReleaseVersion::V0_6);
+        let (bytes, is_old) = (budget.remaining_bytes(), !Rule::StreamReadsAreWhole.holds_in(release));
         let left = if is_old { bytes / 2 } else { bytes - bytes / 8 };
         Self { budget, left, is_empty: true, may_end_early: is_old || limits::REPLY_BYTES_MAX < bytes }
     }
@@ -401,9 +400,8 @@ impl ConsumerGroupReader {
         let (now, stream) = (edit.now(), edit.get_typed::<Stream>(key)?);
         let group = self.find_group(stream, key)?;
         let is_new = stream.is_some_and(|stream| stream.consumer(group, &self.consumer).is_none());
-        let is_announced = is_new && ReleaseVersion::V0_3 <= self.release;
-        // Before 0.4, a read that finds nothing creates no consumer.
-        let is_created = is_new && ReleaseVersion::V0_4 <= self.release;
+        let is_announced = is_new && Rule::NewConsumerIsAnnounced.holds_in(self.release);
+        let is_created = is_new && Rule::EmptyReadCreatesConsumer.holds_in(self.release);
         edit.set_event_name(if is_announced { "XGROUP-CREATECONSUMER" } else { "XREADGROUP" });
         edit.update_collection(key, |stream: &mut Stream| match after {
             XreadStart::Id(id) => {
@@ -532,11 +530,13 @@ impl Stream {
         release: ReleaseVersion,
     ) -> ConsumerGroup {
         // Entries may have been trimmed before the group came to them.
-        if ReleaseVersion::V0_5 <= release && self.first_entry().is_some_and(|first| group.last_delivered < first.id) {
+        if Rule::GroupLagHeedsTrimming.holds_in(release)
+            && self.first_entry().is_some_and(|first| group.last_delivered < first.id)
+        {
             group.entries_read = None;
         }
         for id in ids {
-            let counted_up_to = if release < ReleaseVersion::V0_5 { *id } else { group.last_delivered };
+            let counted_up_to = if !Rule::GroupLagHeedsTrimming.holds_in(release) { *id } else { group.last_delivered };
             group.entries_read = match group.entries_read {
                 Some(read) if !self.has_tombstones_after(counted_up_to) => Some(read.saturating_add(1)),
                 _ => self.entries_added_up_to(*id),

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, ReleaseVersion};
+use steadfast_codec::types::Key;
 
 use super::{pad_and_update, replace_keep_ttl, resolve_range};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
@@ -14,6 +14,7 @@ use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::keyspace::stored::StoredString;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 
 pub(crate) const GETBIT: CommandSpec = CommandSpec {
     name: "GETBIT",
@@ -129,9 +130,6 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
     handler: CommandHandler::Write(|args| {
         let name = args.next_word_uppercased().ok_or_else(|| args.arity_error())?;
         let combine = bitwise_operator(&name).ok_or(SYNTAX_ERROR)?;
-        if !matches!(name.as_str(), "AND" | "OR" | "XOR" | "NOT") {
-            args.raise_required_release(ReleaseVersion::V0_3);
-        }
         let (destination, keys) = (args.next_key()?, args.remaining_keys()?);
         match (name.as_str(), keys.len()) {
             ("NOT", 2..) => return Err("BITOP NOT must be called with a single source key.".into()),
@@ -220,7 +218,7 @@ fn string_bytes<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<
 /// Charges the scan of a string beyond what [`CommandCost::BIT_SCAN`] covers, so that a long one runs in the background.
 fn charge_scan(view: &KeyspaceReadView<'_>, value: &[u8], bits: &Range<usize>) -> Result<(), Failure> {
     const BYTES_PER_VISIT: usize = 256;
-    let bytes = if view.release() < ReleaseVersion::V0_5 { value.len() } else { bits.len() / 8 };
+    let bytes = if !view.follows(Rule::BitScanChargedByRange) { value.len() } else { bits.len() / 8 };
     view.visit_budget().charge(bytes.saturating_sub(limits::VALUE_BYTES_MAX) / BYTES_PER_VISIT)
 }
 

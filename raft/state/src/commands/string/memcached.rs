@@ -12,7 +12,7 @@
 //! ```
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, Value, ValueMetadata};
+use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
 use steadfast_codec::{ByteSource, Encode, limits};
 
 use super::{put_keeping_flags, write_at};
@@ -26,6 +26,7 @@ use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::{StoredKeyValue, StoredString};
 use crate::limit;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 
 pub const MC_GET: CommandSpec = CommandSpec {
     name: "MC.GET",
@@ -194,11 +195,9 @@ impl Options {
                 "CREATE" => options.creates = true,
                 "RENEW" => options.renews = true,
                 "OLDTTL" => {
-                    args.raise_required_release(ReleaseVersion::V0_4);
                     options.returns_old_ttl = true;
                 }
                 "PAIR" => {
-                    args.raise_required_release(ReleaseVersion::V0_5);
                     options.allows_pair = true;
                 }
                 "DOWN" => options.decrements = true,
@@ -243,7 +242,7 @@ fn get_and_touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options)
     let value = edit.read_string(key)?.map(|it| it.value().into_bytes());
     // A large reply must wait for its turn.
     let bytes_max = limits::VALUE_BYTES_MAX.max(edit.reply_budget().remaining_bytes());
-    if ReleaseVersion::V0_5 <= edit.release() && value.as_ref().is_some_and(|value| bytes_max < value.len()) {
+    if edit.follows(Rule::LargeTouchReplyWaits) && value.as_ref().is_some_and(|value| bytes_max < value.len()) {
         return Err(limit::REPLIES_TOO_LARGE);
     }
     // A value that is shared would be copied to change its deadline, so it is read again unless it expires now.

@@ -17,15 +17,16 @@ pub mod memcached;
 pub mod rate_limit;
 pub mod set;
 
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Value};
+use steadfast_codec::types::{Key, LogTime, Value};
 
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::{StoredKeyValue, StoredString};
 use crate::limit;
+use crate::rules::Rule;
 
 fn too_long_error(edit: &KeyspaceWriteView<'_>) -> Failure {
-    if edit.release() < ReleaseVersion::V0_3 { limit::STRING_TOO_LONG_V0_2 } else { limit::STRING_TOO_LONG }
+    if !edit.follows(Rule::StringLimitIsSetting) { limit::STRING_TOO_LONG_V0_2 } else { limit::STRING_TOO_LONG }
 }
 
 fn replace_keep_ttl(edit: &mut KeyspaceWriteView<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {

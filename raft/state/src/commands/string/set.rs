@@ -1,6 +1,6 @@
 //! `SET` and its family: storing values.
 
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Value};
+use steadfast_codec::types::{Key, LogTime, Value};
 
 use super::delex::ValueCondition;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, SYNTAX_ERROR, parse_integer};
@@ -180,7 +180,6 @@ impl SetOptions {
                 _ if options.condition.is_none() && 0 < args.remaining() => {
                     let condition = ValueCondition::from_option(&option, args.next_bytes()?).ok_or(SYNTAX_ERROR)?;
                     options.condition = Some(Box::new(condition));
-                    args.raise_required_release(ReleaseVersion::V0_3);
                 }
                 _ => return Err(SYNTAX_ERROR),
             }

@@ -16,6 +16,7 @@ use crate::entry::call::RedisReply;
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::keyspace::stored::{FromStoredValue, StoredKeyValue};
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::collection::KeyContent;
 use crate::values::map::FieldMap;
 use crate::values::set::Set;
@@ -136,9 +137,6 @@ impl ZsetCombineArgs {
                 "AGGREGATE" if how != SetOperator::Difference => {
                     let name = args.next_word_uppercased();
                     asked.counts = name.as_deref() == Some("COUNT");
-                    if asked.counts {
-                        args.raise_required_release(ReleaseVersion::V0_3);
-                    }
                     asked.aggregate = match name.as_deref() {
                         Some("SUM" | "COUNT") => |a, b| a + b,
                         Some("MIN") => f64::min,
@@ -198,7 +196,7 @@ impl ZsetCombineArgs {
     ) -> Result<SortedSet, Failure> {
         let (mut set, mut sources) = (SortedSet::default(), self.sources(get)?);
         // A sum of fractions depends on its order, and Redis begins with the smallest set.
-        if self.operator != SetOperator::Difference && ReleaseVersion::V0_4 <= release {
+        if self.operator != SetOperator::Difference && Rule::ScoresSumFromSmallestSet.holds_in(release) {
             sources.sort_by_key(WeightedSet::len);
         }
         for (member, score) in self.combined_scores(&sources, visits)? {

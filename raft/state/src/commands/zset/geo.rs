@@ -16,7 +16,7 @@ use std::f64::consts::PI;
 use std::ops::Range;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Key, ReleaseVersion, Value};
+use steadfast_codec::types::{Key, Value};
 
 use super::add::{ZADD, ZaddCondition, add_members};
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
@@ -28,6 +28,7 @@ use crate::entry::call::{RedisCall, RedisReply};
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::zset::{ScoredMember, SortedSet};
 
 pub(crate) const GEOADD: CommandSpec = CommandSpec {
@@ -606,7 +607,7 @@ impl GeoSearchArgs {
         let mut found = self.matches_in_shape(set, centre, view)?;
         // With a count, the nearest places are meant.
         let descending = self.descending.or(self.count.filter(|_| !self.any).map(|_| false));
-        let is_as_redis = ReleaseVersion::V0_6 <= view.release();
+        let is_as_redis = view.follows(Rule::GeoResultsInRedisOrder);
         match descending {
             // Members at one place keep their order.
             Some(true) if is_as_redis => found.sort_by(|(one, _), (other, _)| other.total_cmp(one)),

@@ -1,7 +1,5 @@
 //! Reading sorted sets, member by member.
 
-use steadfast_codec::types::ReleaseVersion;
-
 use super::score_to_reply;
 use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
@@ -9,6 +7,7 @@ use crate::commands::number::{float_for_client, format_float};
 use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, scan};
 use crate::entry::call::RedisReply;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::map::FieldPair;
 use crate::values::zset::{SortedSet, decode_score};
 
@@ -100,9 +99,9 @@ pub(crate) const ZSCAN: CommandSpec = CommandSpec {
         scan::parse_collection_scan(args, Some("NOSCORES"), SortedSet::find_zset_for_scan, |pair, release| {
             let score = format_float(decode_score(pair.value.bytes()));
             // A scan's scores are strings, in RESP3 too.
-            Some(if release < ReleaseVersion::V0_3 {
+            Some(if !Rule::ScannedScoresAreStrings.holds_in(release) {
                 RedisReply::Number(score)
-            } else if release < ReleaseVersion::V0_4 {
+            } else if !Rule::ScannedScoresAreFormatted.holds_in(release) {
                 RedisReply::Bytes(score.into())
             } else {
                 RedisReply::Bytes(float_for_client(&score).into_owned().into())
@@ -123,9 +122,6 @@ fn parse_zrank(args: &mut RedisArgParser<'_>, shown: fn(&SortedSet, usize) -> us
         Some("WITHSCORE") => true,
         Some(_) => return Err(SYNTAX_ERROR),
     };
-    if with_score {
-        args.raise_required_release(ReleaseVersion::V0_3);
-    }
     args.read(|view| {
         let reply = |set: &SortedSet| {
             let rank = RedisReply::from_count(shown(set, set.rank(member.as_bytes())?));

@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use steadfast_codec::types::ReleaseVersion;
-
 use super::bound::{self, LexBound, RangeBound};
 use super::members_reply;
 use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR, parse_integer, resolve_index_range};
@@ -12,6 +10,7 @@ use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandResult, W
 use crate::entry::call::RedisReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::collection::KeyContent;
 use crate::values::range::ItemForm;
 use crate::values::zset::SortedSet;
@@ -279,7 +278,7 @@ fn parse_zremrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> WriteCo
     let key = args.next_key()?;
     let asked = ZrangeArgs::parse_without_options(args, form)?;
     args.write(|edit| {
-        let (mut visits, is_limited) = (edit.visit_budget(), edit.release() < ReleaseVersion::V0_3);
+        let (mut visits, is_limited) = (edit.visit_budget(), !edit.follows(Rule::UnlimitedRangeRemoval));
         let removed = edit.update_collection(&key, |set: &mut SortedSet| {
             let ranks = asked.selected_ranks(set);
             if is_limited {

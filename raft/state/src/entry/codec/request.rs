@@ -23,7 +23,7 @@
 //! A request without it keeps its bytes.
 
 use smallvec::SmallVec;
-use steadfast_codec::types::{ReleaseVersion, Revision};
+use steadfast_codec::types::Revision;
 use steadfast_codec::{
     ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, LongListCodec,
     RESERVED_ITEMS_MAX, layout, limits,
@@ -35,6 +35,7 @@ use crate::entry::modifiers::RequestModifiers;
 use crate::entry::request::{
     Atomicity, BatchExecutionContext, Condition, KeyCommand, Predicate, Upload, UploadPiece, UploadStep, WriteRequest,
 };
+use crate::rules::Rule;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -260,7 +261,7 @@ fn watched_revisions(condition: &Condition) -> Option<(Revision, Option<Revision
 
 fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &mut impl ByteSink) {
     let has_rights = if options.script_rights.is_some() { HAS_RIGHTS } else { 0 };
-    let has_release = if ReleaseVersion::V0_3 <= options.release { HAS_RELEASE } else { 0 };
+    let has_release = if Rule::NamedReleases.holds_in(options.release) { HAS_RELEASE } else { 0 };
     let has_value_limit = if options.value_bytes_max == 0 { 0 } else { HAS_VALUE_LIMIT };
     let may_cross_shards = if options.may_cross_shards { MAY_CROSS_SHARDS } else { 0 };
     let reports_reads = if options.reports_reads { REPORTS_READS } else { 0 };
@@ -331,7 +332,7 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
             2 => ReportedCalls::All,
             _ => return Err(DecodeError::OutOfBounds { what: "flags of a batch" }),
         };
-        if options.release < ReleaseVersion::V0_3 {
+        if !Rule::NamedReleases.holds_in(options.release) {
             return Err(DecodeError::OutOfBounds { what: "release of a batch" });
         }
     }

@@ -3,12 +3,11 @@
 //! Before 0.4, a batch that was undone had one reply for all its calls, and only the text of that reply said why. A
 //! batch that names such a release still gets that result, since its sender and the other replicas expect it.
 
-use steadfast_codec::types::ReleaseVersion;
-
 use crate::entry::call::RedisReply;
 use crate::entry::reply::{KeyCommandResult, WriteResult};
 use crate::entry::request::{BatchExecutionContext, WriteRequest};
 use crate::failure::{Failure, FailureKind};
+use crate::rules::Rule;
 
 /// How release 0.3 says that a script must run across shards.
 const OTHER_SHARDS: Failure = Failure::from_static(FailureKind::CrossSlot, "the script needs other shards");
@@ -25,7 +24,7 @@ pub(crate) fn undone_as_reply(why: Failure, batch: &BatchExecutionContext) -> Wr
 /// Only a result that is one failure is looked at. That has changed nothing, so no text can make a write run twice.
 pub fn restore_undone(result: &mut WriteResult, request: &WriteRequest) {
     let Some(batch) = request.batch_options() else { return };
-    let is_typed = ReleaseVersion::V0_4 <= batch.release && request.modifiers().idempotency.is_none();
+    let is_typed = Rule::TypedUndoneResults.holds_in(batch.release) && request.modifiers().idempotency.is_none();
     let ([KeyCommandResult::Output(RedisReply::Failed(error))], false) = (result.results(), is_typed) else { return };
     let why = if batch.is_transaction && error.kind() == FailureKind::RolledBack {
         let cause = Failure::parse(error.message());

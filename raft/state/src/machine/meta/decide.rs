@@ -3,13 +3,14 @@
 //! The proposer has checked, against this same version of the map, that a decision is sensible
 //! (reachability, capacity). This module only rejects what would make the map inconsistent.
 
-use steadfast_codec::types::{LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, ShardId};
+use steadfast_codec::types::{LogTime, MembershipOperationId, NodeId, ReplicaId, ShardId};
 
 use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
 use crate::entry::membership::{
     MembershipOperationStep, MembershipRequest, NodeAddresses, PendingShardReplicaChange, ReshardPhase,
 };
 use crate::entry::meta::GroupCreationPhase;
+use crate::rules::Rule;
 
 impl ClusterMap {
     /// Whether a step of a membership operation is valid and would change the cluster map.
@@ -234,7 +235,11 @@ impl ClusterMap {
     /// Without one, and before release 0.6, the other node becomes active.
     fn remove_node(&mut self, node: NodeId) {
         let next_phase = match self.nodes.remove(&node).map(|record| record.phase) {
-            Some(phase @ NodePhase::Leaving { replacement: Some(_) }) if ReleaseVersion::V0_6 <= self.release => phase,
+            Some(phase @ NodePhase::Leaving { replacement: Some(_) })
+                if Rule::ReplacementsAreInherited.holds_in(self.release) =>
+            {
+                phase
+            }
             Some(_) | None => NodePhase::Active,
         };
         for record in self.nodes.values_mut() {

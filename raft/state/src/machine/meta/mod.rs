@@ -45,6 +45,7 @@ use crate::entry::meta::{
 use crate::entry::namespace::NamespaceTable;
 use crate::entry::node_groups::NodeGroups;
 use crate::entry::session::routing_key;
+use crate::rules::Rule;
 
 mod bytes;
 mod decide;
@@ -139,9 +140,22 @@ impl ClusterMap {
         &self.nodes
     }
 
-    /// Returns the minimum release that all nodes run, whose features may be used.
+    /// Returns the release whose features may be used. No connected node runs one below the previous release, and
+    /// requests wait until the map [has recorded that](Self::has_supported_release).
     pub fn release(&self) -> ReleaseVersion {
+        self.release.max(ReleaseVersion::PREVIOUS)
+    }
+
+    /// Returns the latest release that the log of shard 0 has named.
+    pub fn recorded_release(&self) -> ReleaseVersion {
         self.release
+    }
+
+    /// Whether the map has recorded a release by whose rules this build can write. That of a new cluster has yet to, and
+    /// so has one that an old release has left.
+    #[inline]
+    pub fn has_supported_release(&self) -> bool {
+        ReleaseVersion::PREVIOUS <= self.release
     }
 
     pub fn eviction_policy(&self) -> EvictionPolicy {
@@ -258,7 +272,7 @@ impl ClusterMap {
             changes: BTreeMap::new(),
             paused: false,
             node_groups: None,
-            recovered_from: (ReleaseVersion::V0_6 <= self.release).then_some(self.cluster),
+            recovered_from: (Rule::ExtendedClusterMap.holds_in(self.release)).then_some(self.cluster),
             operations: BTreeMap::new(),
             replica_count: u16::try_from(self.replica_count()).ok(),
             reshards: self.finished_reshards().into(),

@@ -9,6 +9,7 @@ use steadfast_codec::types::{LogTime, ReleaseVersion};
 use super::id::{ID_BYTES, StreamEntryId};
 use crate::context::ItemVisitBudget;
 use crate::failure::Failure;
+use crate::rules::Rule;
 use crate::values::map::{length_prefixed_range, put_length_prefixed};
 use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::{CONSUMER, CONSUMER_PENDING, GROUP, PENDING, Stream, StreamMetadata};
@@ -204,7 +205,7 @@ impl Stream {
         release: ReleaseVersion,
     ) -> StreamConsumer {
         let awaits_first_delivery = self.consumer(group, name).is_none_or(|it| it.awaits_first_delivery);
-        self.put_consumer(group, name, seen_at, awaits_first_delivery && ReleaseVersion::V0_6 <= release)
+        self.put_consumer(group, name, seen_at, awaits_first_delivery && Rule::PollsAreRecorded.holds_in(release))
     }
 
     fn put_consumer(
@@ -367,7 +368,7 @@ impl Stream {
 
     /// Returns how many entries a group has yet to read, if Redis's method can compute that.
     pub(crate) fn group_lag(&self, group: ConsumerGroup, release: ReleaseVersion) -> Option<u64> {
-        if ReleaseVersion::V0_5 <= release {
+        if Rule::GroupLagHeedsTrimming.holds_in(release) {
             let passed = group.last_delivered.max(self.metadata().max_deleted_id);
             if self.first_entry().is_none_or(|first| passed < first.id) {
                 return Some(self.len() as u64);

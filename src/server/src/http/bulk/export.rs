@@ -25,7 +25,6 @@ use steadfast_client::api::bulk::{End, FORMAT, Line, Manifest, NDJSON};
 use steadfast_client::api::header;
 use steadfast_client::api::key::to_key64;
 use steadfast_client::api::problem::Problem;
-use steadfast_codec::Feature;
 use steadfast_codec::limits::{self, VALUE_BYTES_MAX};
 use steadfast_codec::types::{ClusterId, Database, LogTime, Slot};
 use steadfast_raft::node::api::{KeyContent, ListedKey, ReadConsistency, RequestError, ResponseHeader, ScanRequest};
@@ -223,7 +222,7 @@ impl ExportStream {
             bytes_max: size.bytes(),
             with_values: true,
             // An import would make them permanent.
-            skips_ephemeral: self.node.cluster_has(Feature::LastingKeyScans),
+            skips_ephemeral: true,
         };
         let consistency = self.params.consistency;
         let deadline = Instant::now() + self.params.timeout;

@@ -2,27 +2,15 @@
 //! itself.
 //!
 //! It is read from a view, so its lines show one moment however busy the key is.
-//!
-//! Nodes of release 0.2 have no views. If only those have a replica of the key, each line is read
-//! with `ITEMS`, at a different moment. An item that stays in a hash or set throughout is then
-//! exported exactly once. List indexes shift on pops, so a list that changed is exported again from
-//! the start; an import keeps the last copy.
 
 use bytes::Bytes;
 use steadfast_backup::lines::export::{CollectionExportEncoder, string_line, with_expiry};
 use steadfast_client::api::bulk::Line;
-use steadfast_codec::types::{Database, Key, Revision, Slot};
+use steadfast_codec::types::{Database, Key, Slot};
 use steadfast_raft::node::api::{ListedKey, ReadConsistency, RequestError, ResponseHeader, ValueType};
 use steadfast_service::Node;
 use steadfast_service::keys::views::{CollectionView, PagedReadError};
-use steadfast_state::commands::item_page::CollectionItemPage;
-use steadfast_state::entry::call::RedisReply;
 use tokio::time::Instant;
-
-/// Maximum items per call of the command `ITEMS`, which reads a page of a collection; fewer if they are large.
-const ITEMS_PER_CALL: &str = "4096";
-/// Maximum attempts to export a list that keeps changing, from nodes that cannot hold a point-in-time view of it.
-const LIST_ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct CollectionExport {
@@ -39,16 +27,6 @@ enum CollectionExportReadMode {
     /// Not chosen yet. The headers are those of the page that listed the key.
     Unopened(Vec<ResponseHeader>),
     View(CollectionView),
-    Items(CollectionExportCursor),
-}
-
-/// How far an export has read a large collection, which it reads in pages.
-#[derive(Clone, Copy, Debug)]
-struct CollectionExportCursor {
-    /// 0 at the start.
-    cursor: i64,
-    revision: Revision,
-    attempts: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,12 +46,6 @@ pub(super) enum ExportError {
     /// A view was not opened, or is lost.
     #[error(transparent)]
     View(#[from] PagedReadError),
-    /// A list changes faster than it can be read.
-    #[error(
-        "the list {} changed while it was being read; upgrade a node with a replica of it",
-        .0.escape_ascii()
-    )]
-    ListChanging(Bytes),
 }
 
 impl CollectionExport {
@@ -113,7 +85,6 @@ impl CollectionExport {
                 Some(page) => (self.lines.line_for_page(page), CollectionExportStep::Continue),
                 None => (None, CollectionExportStep::End),
             }),
-            &mut CollectionExportReadMode::Items(cursor) => self.read_items(cursor, node, consistency, deadline).await,
         }
     }
 
@@ -148,81 +119,11 @@ impl CollectionExport {
                 self.source = CollectionExportReadMode::View(view);
             }
             Ok(None) => return Ok(CollectionExportStep::Reread),
-            Err(PagedReadError::OldRelease) => {
-                let revision = self.listed.revision;
-                self.source =
-                    CollectionExportReadMode::Items(CollectionExportCursor { cursor: 0, revision, attempts: 1 });
-            }
             Err(PagedReadError::Overloaded) => return Ok(CollectionExportStep::Wait),
             Err(error @ (PagedReadError::Denied(_) | PagedReadError::Unavailable(_))) => return Err(error),
         }
         Ok(CollectionExportStep::Continue)
     }
-
-    async fn read_items(
-        &mut self,
-        cursor: CollectionExportCursor,
-        node: &Node,
-        consistency: ReadConsistency,
-        deadline: Instant,
-    ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
-        let ListedKey { key, kind: listed_kind, .. } = &self.listed;
-        let words = vec![key.clone(), cursor.cursor.to_string().into(), ITEMS_PER_CALL.into()];
-        let call = node.commands().parse_call(self.db, b"ITEMS", words).expect("these words are its own");
-        let response = node.keys().run_calls(&mut vec![call], consistency, deadline).await?;
-        let output = response.body.into_iter().next();
-        let Some(RedisReply::List(parts)) = output else { return Ok((None, CollectionExportStep::Reread)) };
-        let [
-            RedisReply::Status(kind),
-            RedisReply::Integer(revision),
-            RedisReply::Integer(next),
-            RedisReply::List(items),
-            field_deadlines @ ..,
-        ] = &parts[..]
-        else {
-            unreachable!("ITEMS answers with four parts at least")
-        };
-        if kind != listed_kind.name() {
-            return Ok((None, CollectionExportStep::Reread));
-        }
-        let revision = Revision(revision.cast_unsigned());
-        if *listed_kind == ValueType::List && revision != cursor.revision && cursor.cursor != 0 {
-            if LIST_ATTEMPTS_MAX <= cursor.attempts {
-                return Err(ExportError::ListChanging(key.clone()));
-            }
-            self.source = CollectionExportReadMode::Items(CollectionExportCursor {
-                cursor: 0,
-                revision,
-                attempts: cursor.attempts + 1,
-            });
-            self.lines = CollectionExportEncoder::new(self.first.clone(), *listed_kind);
-            return Ok((None, CollectionExportStep::Continue));
-        }
-        let field_deadlines = field_deadlines.first().map(|field_deadlines| {
-            let RedisReply::List(field_deadlines) = field_deadlines else { unreachable!("they are a list") };
-            field_deadlines.iter().map(reply_as_u64).collect()
-        });
-        let page =
-            CollectionItemPage { elements: items.iter().map(reply_as_bytes).collect(), field_deadlines, next: None };
-        self.source = CollectionExportReadMode::Items(CollectionExportCursor { cursor: *next, revision, ..cursor });
-        Ok((
-            self.lines.line_for_page(page),
-            if *next == 0 { CollectionExportStep::End } else { CollectionExportStep::Continue },
-        ))
-    }
-}
-
-fn reply_as_u64(output: &RedisReply) -> u64 {
-    let RedisReply::Integer(number) = output else { unreachable!("each is a number") };
-    number.cast_unsigned()
-}
-
-fn reply_as_bytes(output: &RedisReply) -> Bytes {
-    if let RedisReply::Number(text) = output {
-        return text.clone().into();
-    }
-    let RedisReply::Bytes(bytes) = output else { unreachable!("items are bytes, and scores numbers") };
-    bytes.clone()
 }
 
 #[cfg(test)]

@@ -89,7 +89,7 @@ pub(in crate::http) async fn serve_replicator(
 fn describe_change(step: &FollowRequest) -> Option<String> {
     let what = match step {
         FollowRequest::Begin => "begins to follow another store",
-        FollowRequest::Settings(_) | FollowRequest::SettingsAt { .. } => "takes the settings of its source",
+        FollowRequest::SettingsAt { .. } => "takes the settings of its source",
         FollowRequest::Libraries(_) => "takes the functions of its source",
         FollowRequest::End(_) | FollowRequest::EndAt { .. } => "is promoted or cut over to, and takes writes",
         FollowRequest::HandOver(_) => "hands over to its standby, and takes no writes",

@@ -440,7 +440,6 @@ fn change_error_to_problem(error: &MembershipChangeError, asked: &MembershipChan
     let detail = error.to_string();
     match error {
         MembershipChangeError::NoCluster => no_cluster(),
-        MembershipChangeError::OldRelease => ErrorCode::OldRelease.with_detail(detail),
         MembershipChangeError::NoNode { .. } => ErrorCode::NoSuchNode.with_detail(detail),
         MembershipChangeError::NoShard(_) => ErrorCode::NoSuchShard.with_detail(detail),
         MembershipChangeError::ClientPort(address) => {

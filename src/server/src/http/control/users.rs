@@ -9,7 +9,7 @@ use steadfast_client::api::users::{
     AclRulesRequest, GrantView, Identity, NewToken, RoleRequest, TokenRequest, TokenView, UserRequest, UserView,
     UsersView,
 };
-use steadfast_codec::{CollectMap, Feature};
+use steadfast_codec::CollectMap;
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::access::{RolePermissions, UserDirectory, UserRecord, UserToken};
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ use crate::http::auth::with_audit_detail;
 use crate::http::kv;
 use crate::http::problem::{ErrorCode, RequestKind, request_error_to_problem};
 use crate::http::response::{HttpHandlerResult, json_response};
-use crate::resp::{args_with_passwords_redacted, is_subcommand_rule, normalize_acl_command_rule, parse_acl_rules};
+use crate::resp::{args_with_passwords_redacted, normalize_acl_command_rule, parse_acl_rules};
 
 const ROLE_EXAMPLE: &str = "send {\"write\": [\"shop/\"], \"read\": [\"prices/\"]} as application/json";
 const USER_EXAMPLE: &str = "send {\"roles\": [\"shop\"], \"password\": \"...\"} as application/json";
@@ -50,10 +50,6 @@ pub(in crate::http) async fn handle_set_role(
     let [name, _] = names_from_path(&request);
     let (asked, deadline): (RoleRequest, _) = setting::read_json_request(app, request, ROLE_EXAMPLE).await?;
     let grant = parse_grant(&asked).map_err(|error| acl_error_to_problem(app, &error))?;
-    if grant.commands.iter().any(|rule| is_subcommand_rule(rule)) {
-        let required = app.node.require(Feature::SubcommandRules, deadline).await;
-        required.map_err(|error| acl_error_to_problem(app, &AclChangeError::Request(error)))?;
-    }
     let detail = grant_to_wire(&grant).to_string();
     apply_acl_change(app, &AclChange::SetRole(&name, grant), deadline).await.map(|it| with_audit_detail(it, detail))
 }

@@ -148,7 +148,7 @@ pub(super) async fn handle_txn(
     let node = app.node.with_forwarding(asked.route);
     let deadline = started + asked.timeout;
     let command = txn::parse_txn_body(asked.db, &body::read_body(body, txn::BODY_BYTES_MAX, deadline).await?)?;
-    txn::check_slots(&node, &command, deadline).await?;
+    txn::check_slots(&node, &command)?;
     if command.all_commands().any(|it| matches!(it, KeyCommand::Get(_))) {
         app.capacity.admit_values(deadline).await?;
     }

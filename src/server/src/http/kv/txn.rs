@@ -8,13 +8,12 @@ use steadfast_client::api::number::Exact;
 use steadfast_client::api::ops::Op;
 use steadfast_client::api::problem::Problem;
 use steadfast_client::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
+use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Revision, Slot};
-use steadfast_codec::{Feature, limits};
-use steadfast_raft::node::api::{ForwardingMode, RequestError, RequestRefusal, ResponseHeader};
+use steadfast_raft::node::api::{ForwardingMode, ResponseHeader};
 use steadfast_service::Node;
 use steadfast_state::entry::reply::KeyCommandResult;
 use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
-use tokio::time::Instant;
 
 use super::ops::{self, bad_condition_error};
 use super::request;
@@ -99,27 +98,15 @@ fn parse_txn_ops(db: Database, operations: Vec<Op>, list: &str) -> Result<Vec<Ke
     operations.into_iter().enumerate().map(command).collect()
 }
 
-/// Rejects keys of several slots, unless all nodes run at least release 0.3 and this node may forward the request.
-pub(super) async fn check_slots(
-    node: &Node,
-    transaction: &WriteRequest,
-    deadline: Instant,
-) -> Result<(), Box<Problem>> {
-    const OLD_RELEASE: Result<(), RequestError> = Err(RequestError::NotApplied(RequestRefusal::OldRelease));
-    if !transaction.is_transaction_across_slots() {
+/// Rejects keys of several slots, unless this node may forward the request.
+pub(super) fn check_slots(node: &Node, transaction: &WriteRequest) -> Result<(), Box<Problem>> {
+    if node.forwarding_mode() == ForwardingMode::Proxy || !transaction.is_transaction_across_slots() {
         return Ok(());
     }
-    let why = match node.forwarding_mode() {
-        ForwardingMode::Proxy if node.require(Feature::CrossShardRequests, deadline).await != OLD_RELEASE => {
-            return Ok(());
-        }
-        ForwardingMode::Proxy => "a node runs a release before 0.3",
-        ForwardingMode::Redirect | ForwardingMode::Local => "Steadfast-Route forbids forwarding",
-    };
-    Err(cross_slot_problem(transaction, why))
+    Err(cross_slot_problem(transaction))
 }
 
-fn cross_slot_problem(transaction: &WriteRequest, why: &str) -> Box<Problem> {
+fn cross_slot_problem(transaction: &WriteRequest) -> Box<Problem> {
     let mut slots: BTreeMap<Slot, Vec<&[u8]>> = BTreeMap::new();
     for key in transaction.keys() {
         let keys = slots.entry(Slot::for_key_bytes(key)).or_default();
@@ -134,7 +121,8 @@ fn cross_slot_problem(transaction: &WriteRequest, why: &str) -> Box<Problem> {
     });
     let named = named.collect::<Vec<_>>().join("; ");
     let more = if NAMED_MAX < slots.len() { "; ..." } else { "" };
-    let detail = format!("its keys are in {} slots ({named}{more}), and {why}", slots.len());
+    let detail =
+        format!("its keys are in {} slots ({named}{more}), and Steadfast-Route forbids forwarding", slots.len());
     ErrorCode::CrossSlot.with_detail(detail)
 }
 
@@ -195,7 +183,7 @@ mod tests {
 
     #[test]
     fn cross_slot_error_lists_keys_by_slot() {
-        let refusal = |json: &str| *cross_slot_problem(&parse_transaction(json).expect("good input"), "so");
+        let refusal = |json: &str| *cross_slot_problem(&parse_transaction(json).expect("good input"));
         let problem = refusal(
             r#"{"if": [{"key": "foo", "exists": true}], "then": [{"get": {"key": "bar"}},
             {"get": {"key": "{foo}x"}}, {"get": {"key": "bar"}}]}"#,

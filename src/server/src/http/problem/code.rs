@@ -218,10 +218,10 @@ error_codes! {
     CommandFailed = "command-failed", 409, "Nothing was changed",
         advice: "see `detail`; `[\"TYPE\", \"KEY\"]` shows the key's type",
         hint: "read the key to see what is there";
-    /// a transaction's keys are in different slots, during an upgrade from 0.2 or with `Steadfast-Route`
+    /// a transaction's keys are in different slots, with `Steadfast-Route`
     CrossSlot = "cross-slot", 422, "A transaction's keys must be in one slot",
-        advice: "finish the upgrade, leave the header out, or give them the same `{tag}`",
-        hint: "leave out the header Steadfast-Route, finish the upgrade, or give all keys the same hash tag, \
+        advice: "leave the header out, or give them the same `{tag}`",
+        hint: "leave out the header Steadfast-Route, or give all keys the same hash tag, \
             as in {cart7}items and {cart7}total";
     /// under `steadfast dev`: the node is the last one running, or its state does not allow the action
     DevRefused = "dev-refused", 409, "The node was left as it is",

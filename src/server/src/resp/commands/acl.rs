@@ -364,23 +364,14 @@ fn parse_command_rule_edit(table: ConnectionCommandTable, rule: &str) -> Result<
         return Ok(grant_change(|_| {}));
     }
     let rule = normalize_command_rule(table, rule)?;
-    let is_about_subcommand = decides_on_subcommand(table, &rule);
-    let change = move |grant: &mut RolePermissions| {
+    Ok(grant_change(move |grant| {
         // Rules do not restrict administrators, so removing a command revokes that status.
         grant.is_admin &= rule.starts_with('+');
         if rule.ends_with("@all") {
             grant.commands.clear();
         }
         move_or_push_to_end(&mut grant.commands, &rule);
-    };
-    Ok(if is_about_subcommand { AclUserEdit::AddSubcommandRule(Box::new(change)) } else { grant_change(change) })
-}
-
-/// Whether a stored rule names a subcommand that rules allow or deny, unlike one for all users or for administrators.
-pub(super) fn decides_on_subcommand(table: ConnectionCommandTable, rule: &str) -> bool {
-    let Some((command, subcommand)) = rule.trim_start_matches(['+', '-']).split_once('|') else { return false };
-    let access = access_of_subcommand(table, command, subcommand);
-    access.is_some_and(|it| !matches!(it, RequiredAccess::Nothing | RequiredAccess::Login | RequiredAccess::Admin))
+    }))
 }
 
 fn pattern_to_prefix(pattern: &str) -> Result<String, AclChangeError> {
@@ -527,8 +518,7 @@ mod tests {
     fn grant_from_rules<'a>(rules: impl Iterator<Item = &'a str>) -> RolePermissions {
         let mut grant = RolePermissions::default();
         for rule in rules {
-            if let Ok(AclUserEdit::EditGrant(change) | AclUserEdit::AddSubcommandRule(change)) =
-                parse_setuser_modifier(COMMANDS, &Bytes::from(rule.to_owned()))
+            if let Ok(AclUserEdit::EditGrant(change)) = parse_setuser_modifier(COMMANDS, &Bytes::from(rule.to_owned()))
             {
                 change(&mut grant);
             }

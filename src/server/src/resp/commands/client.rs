@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_raft::node::api::ReadConsistency;
+use steadfast_state::commands::REDIS_VERSION;
 use steadfast_state::commands::args::{SYNTAX_ERROR, parse_db, parse_integer};
 use steadfast_state::entry::call::RedisReply;
 use steadfast_state::failure::{Failure, FailureKind};
@@ -187,7 +188,7 @@ pub(super) async fn hello(
     }
     let fields = [
         ("server", text_reply("redis")),
-        ("version", text_reply(session.port.node.commands().redis_version())),
+        ("version", text_reply(REDIS_VERSION)),
         ("proto", RedisReply::Integer(number.into())),
         ("id", count_reply(session.id())),
         ("mode", text_reply(session.redis_mode())),

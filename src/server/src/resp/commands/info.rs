@@ -8,6 +8,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{Database, NodeId, SlotMapEpoch};
 use steadfast_service::events::pubsub::SubscriptionKind;
 use steadfast_service::status::key_counts::KeyCounts;
+use steadfast_state::commands::REDIS_VERSION;
 use steadfast_state::entry::call::RedisReply;
 
 use crate::resp::cluster::{RedisRole, redis_node_id};
@@ -133,7 +134,7 @@ fn write_server_section(Asker { port, sentinel_port, redis_mode }: &Asker<'_>, l
     let is_one_of_many = sentinel_port.is_some() || port.is_for_cluster_clients;
     let server = if is_one_of_many { port.node.id() } else { NodeId::default() };
     let uptime = port.began.elapsed().as_secs();
-    lines.add("redis_version", port.node.commands().redis_version());
+    lines.add("redis_version", REDIS_VERSION);
     lines.add("redis_mode", redis_mode);
     lines.add("steadfast_version", env!("CARGO_PKG_VERSION"));
     lines.add("os", std::env::consts::OS);

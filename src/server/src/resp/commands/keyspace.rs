@@ -75,13 +75,12 @@ async fn begin_long_write(port: &RedisPortState) -> Result<Instant, Failure> {
 /// Empties one database, or else all, and returns how many keys it has deleted. It does not check permissions.
 pub(crate) async fn flush_keys(port: &RedisPortState, db: Option<Database>) -> Result<u64, Failure> {
     let deadline = begin_long_write(port).await?;
-    let why = match port.node.keys().delete_prefix(db, &Bytes::new(), deadline).await {
-        Ok(done) if done.complete => return Ok(done.deleted),
-        Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
-        Err(DeletePrefixError::NotApplied(error)) => return Err(request_error_reply(&error)),
-        Err(DeletePrefixError::Interrupted(error)) => error.to_string(),
-    };
-    Err(Failure::new(FailureKind::OutcomeUnknown, why + "; the same command deletes the rest"))
+    port.node.keys().delete_prefix(db, &Bytes::new(), deadline).await.map_err(|error| match error {
+        DeletePrefixError::NotApplied(error) => request_error_reply(&error),
+        DeletePrefixError::Interrupted(error) => {
+            Failure::new(FailureKind::OutcomeUnknown, format!("{error}; the same command deletes the rest"))
+        }
+    })
 }
 
 pub(super) async fn scan(it: ConnectionCommandContext<'_>) -> RespHandlerResult {

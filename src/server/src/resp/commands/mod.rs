@@ -241,11 +241,6 @@ pub(crate) fn normalize_acl_command_rule(rule: &str) -> Result<String, AclChange
     acl::normalize_command_rule(COMMANDS, rule)
 }
 
-/// Whether a stored ACL rule allows or denies a single subcommand.
-pub(crate) fn is_subcommand_rule(rule: &str) -> bool {
-    acl::decides_on_subcommand(COMMANDS, rule)
-}
-
 #[cfg(test)]
 mod tests {
     use steadfast_state::commands::OPERATIONS;

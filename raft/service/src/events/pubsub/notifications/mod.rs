@@ -23,7 +23,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join, join_all};
 use parking_lot::Mutex;
 use steadfast_codec::types::{Revision, ShardId};
-use steadfast_codec::{ByteSink, ByteSource, CollectMap, Decode, DecodeError, Encode, Feature, limits};
+use steadfast_codec::{ByteSink, ByteSource, CollectMap, Decode, DecodeError, Encode, limits};
 use steadfast_io::transport::call::{PeerCall, RawBody};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::api::{RequestError, ResponseHeader};
@@ -44,7 +44,7 @@ mod horizons;
 mod names;
 
 pub(crate) const NOTIFY_FLAGS: PeerCall<NotifySetting, ()> =
-    PeerCall::new(PeerRequestKind::NotifyFlags).needs(Feature::PubSub).timeout(limits::NOTIFY_SETTING_TIMEOUT);
+    PeerCall::new(PeerRequestKind::NotifyFlags).timeout(limits::NOTIFY_SETTING_TIMEOUT);
 
 /// A node's `notify-keyspace-events` setting, and whether the watches that publish those events are open.
 #[derive(Debug, Default)]
@@ -133,7 +133,7 @@ impl<'a> EventsHandle<'a> {
                 let latest = notifications.setting().max(self.inner.recorded_notify_setting());
                 setting.version = setting.version.max(latest.version.saturating_add(1));
                 // Another node's setting may have come first, with a later time.
-                if !self.node.cluster_has(Feature::RecordedNotifyFlags) || self.record(setting, deadline).await? {
+                if self.record(setting, deadline).await? {
                     break;
                 }
             }
@@ -181,11 +181,9 @@ pub(crate) async fn run_setting_upkeep(inner: Arc<NodeInner>) {
                 () = tables.wait_for(|it| own.version < it.cluster_map().notify_flags().version).map(drop) => {}
             }
         } else {
-            // It was set before the upgrade, or this node's map lags.
+            // This node's map lags.
             sleep(limits::EXCHANGE_INTERVAL).await;
-            if !node.cluster_has(Feature::RecordedNotifyFlags) {
-                inner.channels.broadcast_notify_flags(notifications.setting()).await;
-            } else if inner.recorded_notify_setting().version < own.version
+            if inner.recorded_notify_setting().version < own.version
                 && let Err(error) = node.events().record(own, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await
             {
                 tracing::debug!(%error, "notify-keyspace-events will be recorded later");

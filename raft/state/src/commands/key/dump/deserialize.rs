@@ -21,19 +21,12 @@ use crate::values::stream::group::{ConsumerGroup, PendingEntry};
 use crate::values::stream::id::StreamEntryId;
 use crate::values::stream::{Stream, entry_fits_value_size_limit};
 
-/// The latest RDB version that release 0.2 takes: Redis 7.4's.
-const RDB_VERSION_MAX_V0_2: u16 = 12;
+/// The RDB version of Redis 7.4, which has neither of the later types of streams.
+const REDIS_7_RDB_VERSION: u16 = 12;
 /// The latest RDB version of Redis that is known to encode values the same way: Redis 8.8's.
 const RDB_VERSION_MAX: u16 = 14;
 /// The RDB version that Valkey 9 writes.
 const VALKEY_RDB_VERSION: u16 = 80;
-
-/// Whether release 0.2 refuses a `RESTORE` payload for its RDB version.
-pub(super) fn needs_v0_3(bytes: &[u8]) -> bool {
-    // Not parsed, which would compute the checksum once more.
-    let version = bytes.last_chunk::<10>().map(|[low, high, ..]| u16::from_le_bytes([*low, *high]));
-    version.is_some_and(|version| RDB_VERSION_MAX_V0_2 < version)
-}
 
 pub fn decode_dump_payload(bytes: &[u8], value_bytes_max: usize) -> Result<KeyContent, Failure> {
     let limits = RdbStringLimits { string_bytes_max: value_bytes_max, compact_bytes_max: value_bytes_max };
@@ -60,7 +53,7 @@ fn read_collection(
     // Listed here, so that a type which the decoder learns does not change what is applied.
     let encoding = match rdb_type {
         RDB_TYPE_HASH_2.. if version == VALKEY_RDB_VERSION => RdbCollectionEncoding::new(rdb_type, true)?,
-        RDB_TYPE_STREAM_LISTPACKS_4 | RDB_TYPE_STREAM_LISTPACKS_5 if RDB_VERSION_MAX_V0_2 < version => {
+        RDB_TYPE_STREAM_LISTPACKS_4 | RDB_TYPE_STREAM_LISTPACKS_5 if REDIS_7_RDB_VERSION < version => {
             RdbCollectionEncoding::new(rdb_type, false)?
         }
         RDB_TYPE_LIST

@@ -1,8 +1,8 @@
 //! `DUMP` and `RESTORE`: serializing keys in Redis's format.
 
-use steadfast_codec::types::{LogTime, ReleaseVersion};
+use steadfast_codec::types::LogTime;
 
-use self::deserialize::{decode_dump_payload, needs_v0_3};
+use self::deserialize::decode_dump_payload;
 use self::serialize::encode_dump_payload;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
@@ -68,9 +68,6 @@ pub(crate) const RESTORE: CommandSpec = CommandSpec {
             return Err("Invalid TTL value, must be >= 0".into());
         }
         let content = decode_dump_payload(&serialized, args.value_bytes_max())?;
-        if needs_v0_3(&serialized) {
-            args.raise_required_release(ReleaseVersion::V0_3);
-        }
         args.write(|edit| {
             if !replace && edit.get(&key).is_some() {
                 return Err(Failure::custom("BUSYKEY Target key name already exists."));

@@ -10,8 +10,6 @@ use steadfast_rdb::types::RDB_TYPE_STREAM_LISTPACKS;
 
 use super::*;
 use crate::commands::number::parse_float;
-use crate::commands::validate_call;
-use crate::entry::call::RedisCall;
 use crate::failure::Failure;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::limit;
@@ -110,10 +108,6 @@ fn dumps_of_redis_8_and_valkey_9_are_restored_once_all_nodes_can() {
             hash.restore_field(b"f", b"v", Some(LogTime(4_102_444_800_000))) && hash.restore_field(b"g", b"w", None)
         );
         assert_restores_to(dumped, hash.into());
-        let operation = CommandSpec::by_name(b"RESTORE").unwrap().0;
-        let call = RedisCall::new(operation, vec!["k".into(), "0".into(), from_hex(dumped).into()]);
-        let is_valid = |release| validate_call(&call, release).is_ok();
-        assert_eq!([ReleaseVersion::V0_2, ReleaseVersion::V0_3].map(is_valid), [false, true]);
     }
     // Its entry 2-1 was released by XNACK.
     let dumped = "1b01100000000000000001000000000000000128280000000f00020100010101816602000102010001000181760204010201010100018177020401ff0202010101000002010567726f7570020102020000000000000001000000000000000130de8eb2a20100000100000000000000020000000000000001000000000000000001010672656164657230de8eb2a201000030de8eb2a201000001000000000000000100000000000000010100000000000000020000000000000001406440640000000e007b4cf87058350b21";

@@ -10,7 +10,6 @@ use steadfast_backup::lines::import::{self, ImportLine, ImportLineError};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits::{self, RequestLimits};
 use steadfast_codec::types::Database;
-use steadfast_service::Node;
 use tokio::time::{Instant, timeout_at};
 
 use crate::http::body;
@@ -154,9 +153,9 @@ pub(super) fn may_continue_collection(text: &[u8]) -> bool {
     text.windows(MORE.len()).any(|it| it == MORE) || serde_json::from_slice::<IgnoredAny>(text).is_err()
 }
 
-/// Fails if a value or an item of the line is too large for `node`.
-pub(super) fn check_size(line: &ImportLine, node: &Node, limits: RequestLimits) -> Result<(), Box<Problem>> {
-    line.check_size(limits).map_err(|why| ErrorCode::TooLarge.with_detail(why + node.commands().request_limits_hint()))
+/// Fails if a value or an item of the line is too large.
+pub(super) fn check_size(line: &ImportLine, limits: RequestLimits) -> Result<(), Box<Problem>> {
+    line.check_size(limits).map_err(|why| ErrorCode::TooLarge.with_detail(why))
 }
 
 pub(super) fn bad_line_error(detail: String) -> Box<Problem> {

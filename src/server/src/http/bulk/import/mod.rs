@@ -24,8 +24,8 @@ use steadfast_backup::lines::items::ImportItems;
 use steadfast_client::api::bulk::{End, ImportAnswer, ImportPart, NDJSON, ResentImportAnswer};
 use steadfast_client::api::header;
 use steadfast_client::api::problem::{Outcome, Problem, Retry};
+use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, KeyError, NodeId, Slot};
-use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
 use steadfast_service::Node;
 use tokio::time::{Instant, timeout_at};
@@ -117,7 +117,7 @@ struct ImportJob<'a> {
     last: Option<OpenImportCollection>,
     /// A line that has ended a window. It begins the next.
     held_line: Option<Bytes>,
-    staging_id: Option<u16>,
+    staging_id: u16,
     /// Whether it has sent further items of a collection. They count as no key, but a repeat would add them again.
     has_sent_more_items: bool,
 }
@@ -176,22 +176,15 @@ pub(super) async fn run_import(
     let params = parse_import_request(&head.uri, &head.headers);
     let params = params.map_err(|problem| ImportFailure { problem, lines: 0 })?;
     let node = &handle_for(node, &params).map_err(|problem| ImportFailure { problem, lines: 0 })?;
-    if repeat::is_resent(&head.headers) {
-        node.require(Feature::StagedImports, Instant::now() + params.timeout).await.map_err(|error| {
-            let problem = request_error_to_problem(&error, RequestKind::Write, &node.status().cluster());
-            ImportFailure { problem, lines: 0 }
-        })?;
-    }
     // The cordon of a restore keeps all newer writes out.
     let guard = if params.restore_attempt.is_some() {
         RepeatGuard::None
     } else {
-        RepeatGuard::of_request(node, &head.headers).map_err(|problem| ImportFailure { problem, lines: 0 })?
+        RepeatGuard::of_request(&head.headers).map_err(|problem| ImportFailure { problem, lines: 0 })?
     };
     let before = params.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
-    let staging_id = node.cluster_has(Feature::StagedImports).then_some(staging_id);
     let mut import = ImportJob {
         node,
         params,
@@ -217,10 +210,10 @@ pub(super) async fn run_import(
     }
     let answer = ResentImportAnswer { answer: import.done, doubts: guard.since().map(ShardRevisions::doubts) };
     let mut response = json_response(StatusCode::OK, &answer);
-    if let RepeatGuard::Unrecorded(why) = guard {
-        response.headers_mut().insert(header::IMPORT_UNRECORDED, HeaderValue::from_static(why));
+    if let RepeatGuard::BadKey = guard {
+        response.headers_mut().insert(header::IMPORT_UNRECORDED, HeaderValue::from_static("bad-key"));
     }
-    if staging_id.is_some() && repeat::asks_for_revisions(&head.headers) {
+    if repeat::asks_for_revisions(&head.headers) {
         let by_slot = Box::pin(revisions::read_revisions(node, None, params.timeout)).await;
         let text = serde_json::to_string(&by_slot).expect("numbers become JSON");
         response.headers_mut().insert(header::IMPORT_SINCE, HeaderValue::try_from(text).expect("it is printable"));
@@ -322,7 +315,7 @@ impl<'a> ImportJob<'a> {
                 window.ends_collection = self.params.part.is_none_or(|part| !part.is_continued);
                 return Ok(false);
             };
-            if !self.add_line(window, &text, deadline).await? {
+            if !self.add_line(window, &text).await? {
                 self.held_line = Some(text);
                 break;
             }
@@ -332,15 +325,10 @@ impl<'a> ImportJob<'a> {
     }
 
     /// Adds the next line to a batch. Returns false instead if the batch must end before it.
-    async fn add_line(
-        &mut self,
-        window: &mut ImportLineBatch,
-        text: &[u8],
-        deadline: Instant,
-    ) -> Result<bool, Box<Problem>> {
+    async fn add_line(&mut self, window: &mut ImportLineBatch, text: &[u8]) -> Result<bool, Box<Problem>> {
         // Yield, so that buffered lines do not starve other tasks.
         tokio::task::consume_budget().await;
-        let line = self.parse_line(text, deadline).await;
+        let line = self.parse_line(text);
         // The collection before a bad line is whole, unless that line may be meant to continue it.
         window.ends_collection = line.is_err() && !lines::may_continue_collection(text);
         let line = line?;
@@ -366,9 +354,9 @@ impl<'a> ImportJob<'a> {
         Ok(true)
     }
 
-    async fn parse_line(&self, text: &[u8], deadline: Instant) -> Result<ImportLine, Box<Problem>> {
+    fn parse_line(&self, text: &[u8]) -> Result<ImportLine, Box<Problem>> {
         let line = lines::parse_line(text, self.params.db)?;
-        lines::check_size(&line, self.node, self.node.commands().request_limits_for(text.len(), deadline).await)?;
+        lines::check_size(&line, self.node.commands().request_limits())?;
         Ok(line)
     }
 
@@ -425,7 +413,7 @@ impl<'a> ImportJob<'a> {
                         expiry,
                         result: Some(ImportLineOutcome::Stored),
                         first_line: self.params.first_line,
-                        is_staged: self.staging_id.is_some() && self.params.part.is_some_and(|part| part.continues),
+                        is_staged: self.params.part.is_some_and(|part| part.continues),
                         may_be_empty: items.kind() == ValueType::Hash,
                     });
                 }
@@ -477,7 +465,7 @@ impl<'a> ImportJob<'a> {
         let mut last_done = 0;
         while let Some((latest, result)) = writes.next().await {
             let CollectionPart { earlier, is_last, may_be_empty } = part_of(&latest);
-            let is_staged = !is_last && earlier != EarlierItems::Stored && self.staging_id.is_some();
+            let is_staged = !is_last && earlier != EarlierItems::Stored;
             let ImportWinningLineForKey { put, first_line, last_line, others, more, .. } = latest;
             let first_line = staged.as_ref().map_or(first_line, |it| it.first_line);
             match result {

@@ -7,8 +7,6 @@
 use axum::http::HeaderMap;
 use steadfast_client::api::header;
 use steadfast_client::api::problem::Problem;
-use steadfast_codec::Feature;
-use steadfast_service::Node;
 use steadfast_service::modifiers::IdempotencyKey;
 
 use super::revisions::ShardRevisions;
@@ -18,16 +16,15 @@ use crate::http::problem::ErrorCode;
 #[derive(Debug)]
 pub(super) enum RepeatGuard {
     None,
-    /// The request has an idempotency key that cannot be heeded, for this reason.
-    Unrecorded(&'static str),
+    /// The request has a malformed idempotency key, which is ignored.
+    BadKey,
     Keyed(IdempotencyKey),
     Since(ShardRevisions),
 }
 
 impl RepeatGuard {
-    pub(super) fn of_request(node: &Node, headers: &HeaderMap) -> Result<Self, Box<Problem>> {
-        // Release 0.5 takes an import with any such header.
-        let Ok(key) = parse_idempotency_key(headers, None) else { return Ok(Self::Unrecorded("bad-key")) };
+    pub(super) fn of_request(headers: &HeaderMap) -> Result<Self, Box<Problem>> {
+        let Ok(key) = parse_idempotency_key(headers, None) else { return Ok(Self::BadKey) };
         if let Some(key) = key {
             // No note tells how many of a request's items are staged, so its repeat would add them again.
             if headers.contains_key(header::IMPORT_PART) {
@@ -35,9 +32,7 @@ impl RepeatGuard {
                 let hint = "send all lines of a collection in one request, without that header";
                 return Err(ErrorCode::BadParameter.with_hint(detail, hint));
             }
-            // A guard relies on one write that replaces a key.
-            let is_upgraded = node.cluster_has(Feature::StagedImports);
-            return Ok(if is_upgraded { Self::Keyed(key) } else { Self::Unrecorded("upgrade") });
+            return Ok(Self::Keyed(key));
         }
         let Some(since) = headers.get(header::IMPORT_SINCE).filter(|_| is_resent(headers)) else {
             return Ok(Self::None);
@@ -59,6 +54,6 @@ pub(super) fn asks_for_revisions(headers: &HeaderMap) -> bool {
     headers.get(header::IMPORT_SINCE).is_some_and(|value| value.as_bytes() == b"now")
 }
 
-pub(super) fn is_resent(headers: &HeaderMap) -> bool {
+fn is_resent(headers: &HeaderMap) -> bool {
     headers.contains_key(header::IMPORT_SINCE) && !asks_for_revisions(headers)
 }

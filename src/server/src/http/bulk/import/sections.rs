@@ -356,9 +356,8 @@ impl PendingImportLines {
         window: &mut ImportLineBatch,
         last_line: u64,
     ) -> Result<bool, Box<Problem>> {
-        let deadline = Instant::now() + job.params.timeout;
         for text in &self.texts[self.count_up_to(job.lines_read)..self.count_up_to(last_line)] {
-            if window.is_full() || !job.add_line(window, text, deadline).await? {
+            if window.is_full() || !job.add_line(window, text).await? {
                 return Ok(true);
             }
         }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use steadfast_backup::lines::import::{AlreadyExpired, ImportContent, ImportExpiry, ImportRecord};
 use steadfast_backup::lines::items::{COMMAND_ARGS_MAX, COMMAND_BYTES_MAX, ImportItems, call_on};
 use steadfast_client::api::problem::{Outcome, Problem};
-use steadfast_codec::Feature;
 use steadfast_codec::types::{Key, LogTime, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_service::Node;
@@ -43,8 +42,8 @@ pub(super) struct ImportWriter<'a> {
     pub(super) node: &'a Node,
     /// Whether existing keys are left unchanged.
     pub(super) if_absent: bool,
-    /// Keeps this import's staging keys apart from others. `None`: the cluster's release builds collections in place.
-    pub(super) staging_id: Option<u16>,
+    /// Keeps this import's staging keys apart from others.
+    pub(super) staging_id: u16,
     /// The revisions before the lines were first sent, if they have been.
     pub(super) since: Option<&'a ShardRevisions>,
     pub(super) deadline: Instant,
@@ -90,9 +89,6 @@ impl ImportWriter<'_> {
     ///
     /// `None`: they must be stored [one by one](Self::store_key), which tells which is at fault.
     pub(super) async fn store_strings(self, records: &[&ImportRecord]) -> Option<Vec<StoreResult>> {
-        if !self.node.cluster_has(Feature::AtomicLimits) {
-            return None;
-        }
         let now_ms = self.node.wall_ms();
         let (mut puts, mut calls) = (Vec::new(), Vec::new());
         for ImportRecord { key, content, expiry } in records {
@@ -131,18 +127,6 @@ impl ImportWriter<'_> {
 
     pub(super) async fn store_key(self, record: &ImportRecord, part: CollectionPart) -> StoreResult {
         let ImportRecord { key, content, expiry } = record;
-        if key.is_extended() {
-            self.node
-                .require(Feature::ExtendedKeys, self.deadline)
-                .await
-                .map_err(|error| self.to_store_error(&error, false))?;
-        }
-        if matches!(content, ImportContent::Value(value) if !value.metadata().is_default()) {
-            self.node
-                .require(Feature::ValueMetadata, self.deadline)
-                .await
-                .map_err(|error| self.to_store_error(&error, false))?;
-        }
         let value = match content {
             ImportContent::Value(value) => self.value_in_log_time(key, value),
             ImportContent::Items(items) => return self.store_collection(record, items, part).await,
@@ -171,13 +155,12 @@ impl ImportWriter<'_> {
             let calls: VecDeque<_> = line.add_calls(&record.key, 0).take(ADD_CALLS_MAX + 1).collect();
             count_for_one_request(&calls) == calls.len()
         };
-        let staging_id = self.staging_id.filter(|_| part.earlier != EarlierItems::Stored);
-        let Some(staging_id) = staging_id.filter(|_| !(is_whole && takes_one_write())) else {
+        if part.earlier == EarlierItems::Stored || is_whole && takes_one_write() {
             return self.add_items(record, &record.key, items, part).await;
-        };
+        }
         self.authorize_items(&record.key, items).map_err(|denied| self.to_store_error(&denied.into(), false))?;
         let staging = ImportRecord {
-            key: staging_key(&record.key, staging_id),
+            key: staging_key(&record.key, self.staging_id),
             content: ImportContent::Items(Vec::new()),
             expiry: ImportExpiry::After(STAGING_TTL),
         };
@@ -196,8 +179,7 @@ impl ImportWriter<'_> {
 
     /// Deletes what this import has staged of `key`.
     pub(super) async fn discard_staged(self, key: &Key) {
-        let Some(staging_id) = self.staging_id else { return };
-        let (staging, node) = (staging_key(key, staging_id), self.node.with_full_rights());
+        let (staging, node) = (staging_key(key, self.staging_id), self.node.with_full_rights());
         let request = batch(&staging, None, vec![call_on(&staging, "DEL", [])]);
         let loader = ImportWriter { node: &node, ..self };
         if let Err(error) = loader.write(request).await {

@@ -72,18 +72,16 @@ fn import_line_parses_as_one_key_or_one_control_record() {
 
 #[test]
 fn import_refuses_large_values_and_items_by_their_setting() {
-    crate::resp::tests::with_node(1, async |node| {
-        let most = "v".repeat(1 << 20);
-        for (content, setting) in [
-            (format!(r#""value": "{most}v""#), "value_bytes_max"),
-            (format!(r#""type": "hash", "items": ["{most}", "{most}"]"#), "request_bytes_max"),
-        ] {
-            let line = parse_line(format!(r#"{{"key": "a", {content}}}"#).as_bytes()).unwrap();
-            let problem = lines::check_size(&line, &node, limits::RequestLimits::V0_2).unwrap_err();
-            assert!(problem.status == 413 && problem.detail.contains(setting), "{problem:?}");
-            assert!(lines::check_size(&line, &node, limits::RequestLimits::DEFAULT).is_ok());
-        }
-    });
+    let most = "v".repeat(1 << 20);
+    for (content, setting) in [
+        (format!(r#""value": "{most}v""#), "value_bytes_max"),
+        (format!(r#""type": "hash", "items": ["{most}", "{most}"]"#), "request_bytes_max"),
+    ] {
+        let line = parse_line(format!(r#"{{"key": "a", {content}}}"#).as_bytes()).unwrap();
+        let problem = lines::check_size(&line, limits::RequestLimits::LOWEST).unwrap_err();
+        assert!(problem.status == 413 && problem.detail.contains(setting), "{problem:?}");
+        assert!(lines::check_size(&line, limits::RequestLimits::DEFAULT).is_ok());
+    }
 }
 
 #[test]
