@@ -5,9 +5,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_cli::api::cluster::{ClusterView, Role, ShardSlots};
-use steadfast_cli::client::token::Token;
-use steadfast_cli::client::{Client, ClientError};
+use steadfast_client::api::cluster::{ClusterView, Role, ShardSlots};
+use steadfast_client::token::Token;
+use steadfast_client::{Client, ClientError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -81,11 +81,7 @@ impl JepsenClusterObserver {
 
     /// Returns the shards that have slots, in their order, by the newest map of any node that responds.
     pub(crate) async fn data_shards(&self) -> Vec<u32> {
-        match self.newest_view().await {
-            // Releases before 0.4 do not name the slots.
-            Some(view) if view.slots.is_empty() => view.shards.iter().map(|it| it.id).filter(|id| *id != 0).collect(),
-            view => view.iter().flat_map(|view| &view.slots).map(|it| it.shard).collect(),
-        }
+        self.newest_view().await.iter().flat_map(|view| &view.slots).map(|it| it.shard).collect()
     }
 
     /// Returns the node that leads a shard: of several that say so the one in the highest term.

@@ -10,12 +10,10 @@ use super::bulk::Export;
 use super::endpoint::parse_endpoint;
 use super::{ApiRequest, Client, ClientError};
 use crate::api::backup::{
-    ABANDON_RESTORE_PATH, AbandonedRestore, BACKUP_PATH, BEGIN_RESTORE_PATH, BeginRestoreRequest, CHANGES_PATH,
-    CHECK_RESTORE_PATH, CheckRestoreRequest, FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest, KEY_SIZES_PATH,
-    KeySizes, KeySizesRequest, NextMarkRequest, RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest,
-    StartedRestore, StoredBackup,
+    ABANDON_RESTORE_PATH, AbandonedRestore, BACKUP_PATH, CHANGES_PATH, CHECK_RESTORE_PATH, CheckRestoreRequest,
+    FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest, KEY_SIZES_PATH, KeySizes, KeySizesRequest, NextMarkRequest,
+    RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest, StartedRestore, StoredBackup,
 };
-use crate::api::bulk::{IMPORT_PATH, ImportAnswer};
 use crate::api::jobs::{self, JobReportRequest, JobsView};
 use crate::api::moves::{self, CheckMoveRequest, MoveTarget};
 use crate::api::routing::{Node, Routing};
@@ -89,13 +87,6 @@ impl Client {
         self.send(call).await?.parse_json(false)
     }
 
-    /// Starts a restore as release 0.3 did, without an attempt number for its imports to carry. Idempotent.
-    #[doc(hidden)]
-    pub async fn begin_restore(&self, request: &BeginRestoreRequest) -> Result<(), ClientError> {
-        let call = ApiRequest::post_json(BEGIN_RESTORE_PATH.to_owned(), request);
-        self.send(call.with_default_timeout(RESTORE_STEP_TIMEOUT)).await.map(drop)
-    }
-
     /// Checks whether a restore could start.
     #[doc(hidden)]
     pub async fn check_restore(&self, request: &CheckRestoreRequest) -> Result<RestoreTarget, ClientError> {
@@ -103,7 +94,7 @@ impl Client {
         self.send(call.with_default_timeout(RESTORE_CHECK_TIMEOUT)).await?.parse_json(false)
     }
 
-    /// Returns the sizes of keys that the caller may replace or delete. Since 0.6.
+    /// Returns the sizes of keys that the caller may replace or delete.
     #[doc(hidden)]
     pub async fn key_sizes(&self, request: &KeySizesRequest) -> Result<KeySizes, ClientError> {
         let call = ApiRequest::post_json(KEY_SIZES_PATH.to_owned(), request).read_only();
@@ -115,13 +106,6 @@ impl Client {
     pub async fn start_restore(&self, request: &StartRestoreRequest) -> Result<StartedRestore, ClientError> {
         let call = ApiRequest::post_json(START_RESTORE_PATH.to_owned(), request);
         self.send(call.with_default_timeout(RESTORE_STEP_TIMEOUT)).await?.parse_json(true)
-    }
-
-    /// Imports lines of a backup for the restore that `start_restore` numbered `attempt`. The first line may continue a
-    /// collection.
-    #[doc(hidden)]
-    pub async fn import_for_restore(&self, lines: Bytes, attempt: u64) -> Result<ImportAnswer, ClientError> {
-        self.send_import(format!("{IMPORT_PATH}?first_line=2&restore={attempt}"), lines).await
     }
 
     /// Opens a cluster whose restore has not ended, with the keys that it has. Idempotent.

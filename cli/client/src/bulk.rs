@@ -10,7 +10,7 @@ use super::answer::{header_number, read_limited_body};
 use super::error::root_cause;
 use super::kv::Consistency;
 use super::{ApiRequest, ApiResponse, Client, ClientError, RESPONSE_GRACE, SyncBoxFuture, append_query_parameter};
-use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, ImportPart, ImportResend, NDJSON, ResentImportAnswer};
+use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, ImportPart, ImportResend, NDJSON};
 use crate::api::header;
 use crate::api::key::to_key64;
 
@@ -89,7 +89,6 @@ impl Client {
     /// After an error for which [`ClientError::import_lines`] returns a line, all lines up to that line are imported.
     pub async fn import(&self, lines: Bytes, first_line: u64, if_absent: bool) -> Result<ImportAnswer, ClientError> {
         let mut call = import_request(import_target(first_line, if_absent), lines);
-        // The client never repeats it by itself, because releases before 0.6 ignore the key.
         if let Some(key) = &self.idempotency_key {
             call = call.with_header(header::IDEMPOTENCY_KEY, key);
         }
@@ -108,13 +107,15 @@ impl Client {
         self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
     }
 
-    /// Returns the shards' present revisions, for [`Client::import_part_again`]. `None`: the cluster is too old.
+    /// Returns the shards' present revisions, for [`Client::import_part_again`].
     #[doc(hidden)]
-    pub async fn revisions_for_import(&self) -> Result<Option<String>, ClientError> {
-        // Every release takes a blank line, except in place of the manifest.
+    pub async fn revisions_for_import(&self) -> Result<String, ClientError> {
+        // A blank line stores nothing, but cannot stand in place of the manifest.
         let call = import_request(import_target(3, false), Bytes::from_static(b"\n"));
         let answer = self.send(ApiRequest { mutates: false, ..call }.with_header(header::IMPORT_SINCE, "now")).await?;
-        Ok(answer.headers.get(header::IMPORT_SINCE).and_then(|it| it.to_str().ok()).map(str::to_owned))
+        let revisions = answer.headers.get(header::IMPORT_SINCE).and_then(|it| it.to_str().ok()).map(str::to_owned);
+        let why = "named no revisions of its shards".to_owned();
+        revisions.ok_or(ClientError::Strange { endpoint: answer.endpoint, why, mutates: false })
     }
 
     /// Like [`Client::import_part`], but keeps the keys that have been written since it was first sent.
@@ -125,15 +126,11 @@ impl Client {
         first_line: u64,
         resend: ImportResend<'_>,
         part: ImportPart,
-    ) -> Result<ResentImportAnswer, ClientError> {
+    ) -> Result<ImportAnswer, ClientError> {
         let call = import_request(import_target(first_line, resend.if_absent), lines)
             .with_header(header::IMPORT_SINCE, resend.revisions)
             .with_header(header::IMPORT_IN_DOUBT, if resend.stores_undecided { "store" } else { "skip" });
         self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
-    }
-
-    pub(super) async fn send_import(&self, target: String, lines: Bytes) -> Result<ImportAnswer, ClientError> {
-        self.send(import_request(target, lines)).await?.parse_json(true)
     }
 }
 

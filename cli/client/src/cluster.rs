@@ -6,13 +6,16 @@ use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
 use super::{ApiRequest, Client, ClientError};
-use crate::api::cache::{CacheView, CacheViewWithShards, Rank, TopKeys};
+use crate::api::cache::{CacheView, Rank, TopKeys};
 use crate::api::cluster::{
-    ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardHash, ShardsView, SnapshotAnswer, TransferAnswer,
-    TransferRequest, Version, Warning,
+    ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardCount, ShardHash, ShardsView, SnapshotAnswer,
+    TransferAnswer, TransferRequest, Version, Warning,
 };
+use crate::api::membership::Kind;
 use crate::api::problem::code;
 use crate::api::routing::Routing;
+use crate::exit::Exit;
+use crate::membership::Change;
 
 /// The bootstrap timeout: the longest that the server allows.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -20,12 +23,39 @@ const INIT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for a node's background scan of its keys.
 const TOP_KEYS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the request for a snapshot waits: the server's longest timeout, since nodes before 0.6 cannot be asked again.
+/// How long the request for a snapshot waits: the server's longest timeout.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
     /// Bootstraps a cluster, or resumes an earlier attempt.
     pub async fn init(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
+        match self.send_init(request).await {
+            Err(ClientError::Problem { problem, .. })
+                if problem.code == code::BAD_JSON && request.shards == ShardCount::Auto =>
+            {
+                self.init_auto_shards_in_two_steps(request).await
+            }
+            answer => answer,
+        }
+    }
+
+    /// A node of 0.6 takes only a number of shards. Without one, it would make six fixed shards.
+    async fn init_auto_shards_in_two_steps(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
+        let init =
+            async |count| self.send_init(&InitRequest { shards: ShardCount::Fixed(count), ..request.clone() }).await;
+        let answer = match init(1).await {
+            // The cluster may exist with that default, and then stays as it is.
+            Err(refusal) if refusal.exit() == Exit::Refused => return init(6).await.or(Err(refusal)),
+            answer => answer?,
+        };
+        // A repeated call finishes an interrupted one, but must not undo an operator's later choice.
+        if answer.founded || self.operations().await?.iter().all(|it| it.kind != Kind::FixedShards) {
+            self.begin(&Change::Sharding { auto: true }, None, None).await?;
+        }
+        Ok(answer)
+    }
+
+    async fn send_init(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
         let call = || ApiRequest::post_json("/v1/cluster/init".to_owned(), request).with_default_timeout(INIT_TIMEOUT);
         let deadline = self.deadline(&call());
         loop {
@@ -68,12 +98,6 @@ impl Client {
     /// Returns the cache statistics of a node, which any other node passes on.
     #[doc(hidden)]
     pub async fn cache_stats_of_node(&self, node: u32) -> Result<CacheView, ClientError> {
-        Ok(self.cache_stats_with_shards(node).await?.view)
-    }
-
-    /// Like [`Self::cache_stats_of_node`], with the namespaces' bytes in each shard.
-    #[doc(hidden)]
-    pub async fn cache_stats_with_shards(&self, node: u32) -> Result<CacheViewWithShards, ClientError> {
         self.send(ApiRequest::get_node_local(format!("/v1/cache?node={node}"))).await?.parse_json(false)
     }
 
@@ -107,11 +131,7 @@ impl Client {
             && self.timeout.is_none()
         {
             show(&problem.detail);
-            match self.fetch_json_from_node(endpoint, ApiRequest::get_node_local(&target)).await {
-                // A node before 0.6 lacks the route.
-                Err(ClientError::Problem { problem, .. }) if problem.status == 405 => break,
-                polled => outcome = polled,
-            }
+            outcome = self.fetch_json_from_node(endpoint, ApiRequest::get_node_local(&target)).await;
         }
         outcome
     }

@@ -7,6 +7,7 @@ use crate::api::txn::{PATH, TxnAnswer, TxnRequest};
 
 /// A transaction that was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Transacted {
     /// The transaction's result.
     pub answer: TxnAnswer,
@@ -25,12 +26,6 @@ impl Client {
             None => self.send(call).await?,
         };
         Ok(Transacted { answer: answer.parse_json(true)?, facts: Facts::from_headers(&answer.headers) })
-    }
-
-    /// The name of [`Self::txn`] in version 0.1.
-    #[deprecated(note = "it is called `txn`, as in requests and commands")]
-    pub async fn transact(&self, request: &TxnRequest) -> Result<Transacted, ClientError> {
-        self.txn(request).await
     }
 }
 

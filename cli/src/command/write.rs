@@ -7,17 +7,16 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_client::api::VALUE_BYTES_MAX;
+use steadfast_client::api::many::ManyAnswer;
+use steadfast_client::api::ops::Op;
+use steadfast_client::api::prefix::DeletePrefixAnswer;
+use steadfast_client::kv::Condition;
+use steadfast_client::{Client, incr};
 
 use super::args::{parse_etag, parse_key, parse_ttl};
 use super::error::CliError;
 use super::text;
-use crate::api::VALUE_BYTES_MAX;
-use crate::api::many::ManyAnswer;
-use crate::api::ops::Op;
-use crate::api::prefix::DeletePrefixAnswer;
-use crate::api::ttl::Ttl;
-use crate::client::kv::Condition;
-use crate::client::{Client, incr};
 use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
 use crate::output::sessions::SessionOutput;
@@ -75,11 +74,11 @@ impl PutCliArgs {
             read_argument_bytes(&self.value, VALUE_BYTES_MAX, "a value")?
         };
         if self.sequential {
-            let stored = client.put_sequential(&key, value, Ttl(self.ttl)).await?;
+            let stored = client.put_sequential(&key, value, self.ttl).await?;
             return Ok(CliCommandResult::Sessions(SessionOutput::Sequential(stored)));
         }
         let condition = condition_from_flags(self.if_etag, self.if_absent);
-        let stored = client.put(&key, value, Ttl(self.ttl), &condition).await?;
+        let stored = client.put(&key, value, self.ttl, &condition).await?;
         Ok(CliCommandResult::Stored { key, stored })
     }
 }

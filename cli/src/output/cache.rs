@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use steadfast_client::api::cache::{CacheView, Rank, TopKey, TopKeys};
+use steadfast_client::api::namespace::{NamespaceStats, NamespacesView};
+use steadfast_client::api::units::{format_exact_size, format_ms};
 
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
-use crate::api::cache::{CacheView, Rank, TopKey, TopKeys};
-use crate::api::namespace::{NamespaceStats, NamespacesView};
-use crate::api::units::{format_exact_size, format_ms};
 
 const MIB: f64 = (1 << 20) as f64;
 
@@ -173,6 +173,7 @@ mod tests {
             evicted: 5,
             expired: 0,
             namespaces: [("pages".into(), NamespaceStats { hits, ..Default::default() })].into(),
+            namespace_bytes_by_shard: [].into(),
         };
         let report = CacheStatsReport::from_node_views(&[view(5, 10), view(1, 90)], Vec::new());
         assert_eq!((report.hit_ratio, report.fullest), (Some(0.75), Some(0.9)));

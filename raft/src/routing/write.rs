@@ -169,7 +169,8 @@ impl ShardRequest for ShardAdminCommandRequest {
     }
 
     fn precedes_release(&self) -> bool {
-        matches!(self.command, LogCommand::Meta(MetaCommand::Bootstrap(_) | MetaCommand::Release(_)))
+        use MetaCommand::{Bootstrap, BootstrapWithAutoShards, Release};
+        matches!(self.command, LogCommand::Meta(Bootstrap(_) | BootstrapWithAutoShards(_) | Release(_)))
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {

@@ -1,6 +1,7 @@
 //! Cluster bootstrap and status.
 
 use std::fmt;
+use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,23 +12,46 @@ use serde::{Deserialize, Serialize};
 pub struct InitRequest {
     /// The nodes' peer addresses, `host:port`. The first becomes node 1, and so on.
     pub nodes: Vec<String>,
-    /// Number of data shards to begin with.
-    #[serde(default = "default_shard_count")]
-    pub shards: u32,
+    /// The data shards of a new cluster. `auto` also suits an existing cluster with fixed ones, which stays as it is.
+    #[serde(default)]
+    pub shards: ShardCount,
     /// Replicas per shard: odd, and at most the number of nodes. A single-node cluster has one
     /// until it grows to three nodes.
     #[serde(default = "default_replica_count")]
     pub replicas: u32,
 }
 
-/// Shards of a new cluster by default.
-pub const SHARDS_DEFAULT: u32 = 6;
+/// How many data shards a new cluster has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case", expecting = "shards must be \"auto\" or a number")]
+pub enum ShardCount {
+    /// One to begin with. The cluster then splits and merges them.
+    #[default]
+    Auto,
+    /// This many, until an operator splits or merges them.
+    #[serde(untagged)]
+    Fixed(u32),
+}
+
+impl FromStr for ShardCount {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "auto" { Ok(Self::Auto) } else { text.parse().map(Self::Fixed).or(Err("give a number, or `auto`")) }
+    }
+}
+
+impl fmt::Display for ShardCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Auto => f.write_str("auto"),
+            Self::Fixed(count) => count.fmt(f),
+        }
+    }
+}
+
 /// Replicas of each shard of a new cluster by default.
 pub const REPLICAS_DEFAULT: u32 = 3;
-
-fn default_shard_count() -> u32 {
-    SHARDS_DEFAULT
-}
 
 fn default_replica_count() -> u32 {
     REPLICAS_DEFAULT
@@ -35,6 +59,7 @@ fn default_replica_count() -> u32 {
 
 /// The response: 201 if this call bootstrapped the cluster, 200 if an earlier one did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct InitAnswer {
     /// The cluster ID, in hexadecimal.
     pub cluster: String,
@@ -76,7 +101,9 @@ pub const ADVANCING_WORK: &str = "; the node is ";
 /// The response to `GET /v1/cluster`: one node's local view.
 ///
 /// Each fact has its own age, which shows when a node has lost its peers.
+// The defaults of its fields let a command read which release a node runs, however old that is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ClusterView {
     /// The cluster ID, in hexadecimal. Null if the node is uninitialised.
     pub cluster: Option<String>,
@@ -89,7 +116,6 @@ pub struct ClusterView {
     /// Why the node is not ready, if it is not.
     pub unready: Option<String>,
     /// Days until the node's certificate expires, if it uses TLS.
-    #[serde(default)]
     pub certificate_days: Option<u64>,
     /// The age of this view. Always 0: it is built per request.
     pub age_ms: u64,
@@ -102,7 +128,7 @@ pub struct ClusterView {
     /// Whether the cluster splits and merges its shards by itself.
     #[serde(default)]
     pub auto_shards: bool,
-    /// Which shard has which slots, ascending. Nodes before release 0.4 do not say.
+    /// Which shard has which slots, ascending.
     #[serde(default)]
     pub slots: Vec<ShardSlots>,
     /// The nodes of the cluster, by id.
@@ -116,6 +142,7 @@ pub struct ClusterView {
 
 /// A range of slots, and the shard that has their keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardSlots {
     /// The shard.
     pub shard: u32,
@@ -125,6 +152,7 @@ pub struct ShardSlots {
 
 /// A condition that costs writes or data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Warning {
     /// Its kind, such as `memory-full`. Later releases may add others.
     pub code: String,
@@ -180,6 +208,7 @@ impl fmt::Display for Warning {
 
 /// One node's view of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NodeView {
     /// Its id.
     pub id: u32,
@@ -193,10 +222,8 @@ pub struct NodeView {
     /// Milliseconds since the last contact. Null if never.
     pub heard_ms_ago: Option<u64>,
     /// Why it is unreachable, if the last connection attempt failed.
-    #[serde(default)]
     pub unreachable: Option<Unreachable>,
-    /// Why it is not ready, by its last report. Nodes before release 0.3 do not report that.
-    #[serde(default)]
+    /// Why it is not ready, by its last report.
     pub unready: Option<String>,
 }
 
@@ -217,6 +244,7 @@ impl NodeView {
 
 /// The response to `GET /v1/cluster/nodes`: one node's local view of all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NodesView {
     /// The cluster ID, in hexadecimal. Null if the responding node is uninitialised.
     pub cluster: Option<String>,
@@ -230,6 +258,7 @@ pub struct NodesView {
 
 /// A node and its last status report. Nodes report every second.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct NodeDetails {
     /// Its identity and last contact.
     #[serde(flatten)]
@@ -256,6 +285,7 @@ pub struct NodeDetails {
 
 /// The response to `GET /v1/cluster/shards`: one node's local view of all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardsView {
     /// The cluster ID, in hexadecimal. Null if the responding node is uninitialised.
     pub cluster: Option<String>,
@@ -269,6 +299,7 @@ pub struct ShardsView {
 
 /// A shard, as reported by the nodes that host it. Nodes report every second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardDetails {
     /// Its id.
     pub id: u32,
@@ -280,6 +311,7 @@ pub struct ShardDetails {
 
 /// A node's last report on one of its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ReplicaDetails {
     /// The node.
     pub node: u32,
@@ -314,6 +346,7 @@ pub enum NodeState {
 
 /// Why a node cannot reach another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Unreachable {
     /// Milliseconds since the first failed attempt.
     pub for_ms: u64,
@@ -323,6 +356,7 @@ pub struct Unreachable {
 
 /// One node's view of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardView {
     /// Its id.
     pub id: u32,
@@ -348,6 +382,7 @@ pub struct ShardView {
 
 /// A position in a shard's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Position {
     /// Counts from 0.
     pub index: u64,
@@ -373,6 +408,7 @@ pub enum Role {
 
 /// The response to `GET /v1/shards/{id}/hash`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct ShardHash {
     /// The shard.
     pub shard: u32,
@@ -393,6 +429,7 @@ pub struct TransferRequest {
 
 /// The response: 200 once that node is the leader, even if it already was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TransferAnswer {
     /// The shard.
     pub shard: u32,
@@ -402,6 +439,7 @@ pub struct TransferAnswer {
 
 /// The response to `POST /v1/shards/{id}/snapshot`, once the snapshot is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SnapshotAnswer {
     /// The shard.
     pub shard: u32,
@@ -413,6 +451,7 @@ pub struct SnapshotAnswer {
 
 /// The response to `GET /v1/version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Version {
     /// The node's software version.
     pub version: String,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The response to `GET /v1/diagnostics`: one node's facts about itself and its machine. It has no secrets, keys or
 /// values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Diagnostics {
     /// Its wall clock, in Unix milliseconds.
     pub now_ms: u64,
@@ -20,13 +21,10 @@ pub struct Diagnostics {
     /// The instant of the cluster's latest stored backup, in Unix milliseconds.
     pub last_backup_ms: Option<u64>,
     /// Milliseconds since a change stream last set a mark. Null if none has been heard of for ten minutes.
-    #[serde(default)]
     pub last_mark_ms_ago: Option<u64>,
     /// The Redis or cluster that this cluster follows. Null if it follows none.
-    #[serde(default)]
     pub follows: Option<String>,
     /// How far the cluster is behind that, in milliseconds. Null without a whole copy.
-    #[serde(default)]
     pub follows_lag_ms: Option<u64>,
     /// Its machine.
     pub machine: MachineFacts,
@@ -48,6 +46,7 @@ pub struct Diagnostics {
 
 /// A machine. Fields are null where the system does not say.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MachineFacts {
     /// The kernel's random boot ID: equal for nodes on one machine, even in different containers.
     pub boot_id: Option<String>,
@@ -61,6 +60,7 @@ pub struct MachineFacts {
 
 /// The latency of recent `fdatasync` calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct SyncLatency {
     /// How many were measured: the latest, up to 512.
     pub count: u64,
@@ -72,6 +72,7 @@ pub struct SyncLatency {
 
 /// A mounted file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MountFacts {
     /// Its mount point.
     pub path: String,
@@ -83,6 +84,7 @@ pub struct MountFacts {
 
 /// A node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct DiskFacts {
     /// Free bytes.
     pub free_bytes: u64,
@@ -98,6 +100,7 @@ pub struct DiskFacts {
 
 /// A node's file descriptors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct FileFacts {
     /// How many are open. Null if the system does not say.
     pub open: Option<u64>,
@@ -109,6 +112,7 @@ pub struct FileFacts {
 
 /// A node's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct MemoryFacts {
     /// The resident size of the process.
     pub resident_bytes: u64,
@@ -128,6 +132,7 @@ pub struct MemoryFacts {
 
 /// The round trip to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PeerRoundTrip {
     /// The peer.
     pub node: u32,
@@ -139,6 +144,7 @@ pub struct PeerRoundTrip {
 
 /// Values for the settings of these names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct TimerSettings {
     /// The heartbeat interval.
     pub heartbeat_ms: u64,

@@ -46,6 +46,7 @@ pub struct JobReportRequest {
 
 /// The response to `GET /v1/jobs`, and to changes of jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct JobsView {
     /// The jobs, by ascending id.
     pub jobs: Vec<JobView>,
@@ -53,6 +54,7 @@ pub struct JobsView {
 
 /// A job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct JobView {
     /// Its id.
     pub id: u64,
@@ -63,7 +65,6 @@ pub struct JobView {
     /// For how long it keeps its files, in milliseconds. Null if it removes none.
     pub keep_ms: Option<u64>,
     /// Whether it names its files by their instants, as `--to` does.
-    #[serde(default)]
     pub archived: bool,
     /// The instant up to which its copy has all writes, in Unix milliseconds.
     pub protects_until_ms: u64,

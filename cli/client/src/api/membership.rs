@@ -25,6 +25,7 @@ pub struct JoinRequest {
 
 /// The plan for a change. Returned with `dry_run=true`, or if there is nothing to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Plan {
     /// The cluster map version it is based on. Send it as `plan` to have the change refused if the
     /// cluster has changed since.
@@ -34,7 +35,6 @@ pub struct Plan {
     /// Shards that block the change. If there are any, it is refused.
     pub blocked: Vec<Blocked>,
     /// Warnings that do not block the change.
-    #[serde(default)]
     pub warnings: Vec<String>,
     /// Set if the change is already done or in progress, which is not an error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,6 +52,7 @@ pub struct Plan {
 
 /// The data on one node, before and after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PlannedMemory {
     /// The node. A new node has the ID that it would get.
     pub node: u32,
@@ -65,6 +66,7 @@ pub struct PlannedMemory {
 
 /// The requested change is already done or in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Already {
     /// The current state.
     pub why: String,
@@ -74,6 +76,7 @@ pub struct Already {
 
 /// A planned change of a shard's membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct PlannedChange {
     /// The shard.
     pub shard: u32,
@@ -86,12 +89,12 @@ pub struct PlannedChange {
     /// How many of the resulting voters can fail without losing quorum.
     pub can_lose: u32,
     /// Bytes to send to new replicas.
-    #[serde(default)]
     pub bytes: u64,
 }
 
 /// A shard that blocks a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Blocked {
     /// The shard.
     pub shard: u32,
@@ -101,6 +104,7 @@ pub struct Blocked {
 
 /// The `unsafe-change` error, with the full plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Unsafe {
     /// The standard error fields.
     #[serde(flatten)]
@@ -111,34 +115,15 @@ pub struct Unsafe {
 
 /// The response to `GET /v1/operations`: recent administrative operations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Operations {
-    /// Those of the kinds that release 0.3 has, oldest first.
+    /// The operations, oldest first.
     pub operations: Vec<Operation>,
-    /// Splits, merges and switches between automatic and fixed shards, oldest first. Older clients could not read them.
-    #[serde(default)]
-    pub shard_operations: Vec<Operation>,
-}
-
-impl Operations {
-    /// Returns the operations of both lists, oldest first.
-    pub fn into_all(mut self) -> Vec<Operation> {
-        self.operations.append(&mut self.shard_operations);
-        self.operations.sort_by_key(|operation| operation.id);
-        self.operations
-    }
-}
-
-impl FromIterator<Operation> for Operations {
-    fn from_iter<I: IntoIterator<Item = Operation>>(all: I) -> Self {
-        let is_of_shards =
-            |it: &Operation| matches!(it.kind, Kind::Split | Kind::Merge | Kind::AutoShards | Kind::FixedShards);
-        let (shard_operations, operations) = all.into_iter().partition(is_of_shards);
-        Self { operations, shard_operations }
-    }
 }
 
 /// An administrative operation and its progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Operation {
     /// Its ID: the cluster map version at which it started.
     pub id: u64,
@@ -176,12 +161,10 @@ pub struct Operation {
     /// Membership changes remaining, for all running operations.
     pub changes_left: u32,
     /// Bytes left to send to new replicas, for all running operations.
-    #[serde(default)]
     pub bytes_left: u64,
     /// What it is waiting for, if stalled.
     pub waits_for: Option<String>,
     /// For a drain, warnings to read before stopping the node.
-    #[serde(default)]
     pub warnings: Vec<String>,
 }
 
@@ -326,6 +309,7 @@ pub struct MergeRequest {
 
 /// The response to `POST /v1/cluster/finish-upgrade`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct FinishedUpgrade {
     /// The release whose features are enabled, such as `0.3`.
     pub release: String,

@@ -1,6 +1,6 @@
 //! What goes over the wire.
 //!
-//! Fields may be added; none is renamed, removed or given another meaning within `/v1`.
+//! Responses may gain fields. A field goes only with an upgrade step, and if the previous release's client can do without it.
 
 pub mod activity;
 pub mod backup;
@@ -11,7 +11,6 @@ pub mod cluster;
 pub mod command;
 pub mod dev;
 pub mod diagnostics;
-pub mod duration;
 pub mod escape;
 pub mod header;
 pub mod health;

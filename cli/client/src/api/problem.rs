@@ -20,6 +20,8 @@ pub mod code {
     pub const UNSAFE_CHANGE: &str = "unsafe-change";
     /// The cluster has changed since a membership change was planned.
     pub const PLAN_OUTDATED: &str = "plan-outdated";
+    /// The body is not the JSON that the route takes.
+    pub const BAD_JSON: &str = "bad-json";
     /// Bootstrap is incomplete; repeating the request resumes it.
     pub const INIT_UNFINISHED: &str = "init-unfinished";
     /// The codes for a snapshot that goes on after its request has timed out.
@@ -38,8 +40,8 @@ pub mod code {
     pub const FORBIDDEN: &str = "forbidden";
     /// The route, or the node's release, does not have a parameter.
     pub const UNKNOWN_PARAMETER: &str = "unknown-parameter";
-    /// The codes with which a cluster refuses a write that it would take without its idempotency key.
-    pub const NO_IDEMPOTENCY: [&str; 3] = [UNKNOWN_PARAMETER, "old-release", "idempotency-full"];
+    /// A shard has no room for another idempotency key.
+    pub const IDEMPOTENCY_FULL: &str = "idempotency-full";
     /// The condition of a write did not hold.
     pub const PRECONDITION_FAILED: &str = "precondition-failed";
     /// What is stored is no number that could be added to.
@@ -96,6 +98,7 @@ pub mod code {
 
 /// An error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Problem {
     /// The machine-readable error code.
     pub code: String,
@@ -148,6 +151,7 @@ pub fn without_error_number(message: &str) -> &str {
 
 /// A shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Leader {
     /// The node's id.
     pub id: u32,

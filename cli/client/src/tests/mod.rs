@@ -18,10 +18,10 @@ use crate::exit::Exit;
 mod failover;
 mod fan_out;
 mod idempotency;
+mod init;
 mod lock;
 mod near;
 mod route;
-mod version_0_1;
 
 /// A mock node reads one request per connection, sends its response, and closes. It answers
 /// readiness probes itself and does not count them.
@@ -375,7 +375,7 @@ async fn leader_transfer_errors_map_to_their_cli_exit_codes() {
     assert_eq!(error.exit(), Exit::OutcomeUnknown);
 }
 
-/// Every non-deprecated call is in `examples/every_call.rs`, which a test runs against a cluster.
+/// Every documented call is in `examples/every_call.rs`, which a test runs against a cluster.
 #[test]
 fn every_public_client_method_appears_in_the_example() {
     let example = include_str!("../../examples/every_call.rs");
@@ -387,17 +387,42 @@ fn every_public_client_method_appears_in_the_example() {
             continue;
         }
         let text = std::fs::read_to_string(path).expect("text");
-        let mut old = false;
+        let mut is_hidden = false;
         for line in text.lines() {
-            old |= ["#[deprecated", "#[doc(hidden)]"].iter().any(|mark| line.trim_start().starts_with(mark));
+            is_hidden |= line.trim_start().starts_with("#[doc(hidden)]");
             let Some((_, rest)) = line.split_once("pub async fn ") else { continue };
             let name = rest.split(['(', '<']).next().expect("split gives one");
-            assert!(old || example.contains(&format!(".{name}(")), "{name} has no example");
-            old = false;
+            assert!(is_hidden || example.contains(&format!(".{name}(")), "{name} has no example");
+            is_hidden = false;
             calls += 1;
         }
     }
     assert!(20 < calls, "the calls were found: {calls}");
+}
+
+/// A request refuses unknown fields, and users write an export's manifest themselves. All other wire types are responses.
+#[test]
+fn every_response_may_gain_fields() {
+    let mut folders = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api")];
+    let mut responses = 0;
+    while let Some(folder) = folders.pop() {
+        for file in std::fs::read_dir(folder).expect("the sources are there") {
+            let path = file.expect("a file").path();
+            if path.is_dir() {
+                folders.push(path);
+                continue;
+            }
+            for item in std::fs::read_to_string(path).expect("text").split("\n\n") {
+                let Some((attributes, rest)) = item.split_once("\npub struct ") else { continue };
+                let Some(name) = rest.lines().next().and_then(|line| line.strip_suffix(" {")) else { continue };
+                if attributes.contains("Serialize") && !attributes.contains("deny_unknown") && name != "Manifest" {
+                    assert!(attributes.contains(r#"not(feature = "exhaustive"), non_exhaustive"#), "{name}");
+                    responses += 1;
+                }
+            }
+        }
+    }
+    assert!(50 < responses, "the responses were found: {responses}");
 }
 
 #[tokio::test]
@@ -405,7 +430,7 @@ async fn client_sends_a_ttl_as_a_duration_string() {
     let node = spawn_mock_node(STORED).await;
     let client = test_client(&[&node.endpoint]);
     for (ttl, asked) in [(60_000_000, "1m"), (1_500_000, "1500ms"), (1, "1ms")] {
-        let ttl = Duration::from_micros(ttl);
+        let ttl = Some(Duration::from_micros(ttl));
         client.put(b"k", "v".into(), ttl, &Condition::Always).await.expect("it is stored");
         let heard = node.last_request();
         assert!(heard.starts_with(&format!("PUT /v1/kv/k?ttl={asked}&")), "{heard}");

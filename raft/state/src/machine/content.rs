@@ -196,6 +196,8 @@ impl ShardStateMachine {
         if meta.needs_version_11() && Rule::ExtendedClusterMap.holds_in(reader) {
             CONTENT_VERSION
         } else if 0 < meta.restore_cordon().number
+            // A new cluster has them before it has logged its release.
+            || meta.has_auto_shards()
             || Rule::ReshardsAndDirectCommits.holds_in(keyspace.release().max(meta.recorded_release()))
         {
             CONTENT_VERSION_RESHARDS

@@ -14,9 +14,7 @@ use std::cmp::Reverse;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-pub use self::facts::{
-    FollowedSource, HealthFacts, MissingDiagnostics, NodeFacts, NodeHealth, PortFacts, TableUsage, TokenLifetimes,
-};
+pub use self::facts::{FollowedSource, HealthFacts, NodeFacts, NodeHealth, PortFacts, TableUsage, TokenLifetimes};
 pub use self::report::{
     ClusterHealthVerdict, ClusterReport, EndpointStatusResult, NodeSummary, OngoingOperationNotice, ReplicaSummary,
     ShardSummary, UnresponsiveEndpoint,
@@ -38,6 +36,7 @@ mod verdict;
 
 /// What `steadfast doctor` concludes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct Examination {
     /// Each check, in a fixed order.
     pub checks: Vec<CheckResult>,
@@ -49,6 +48,7 @@ pub struct Examination {
 
 /// The summary of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub struct CheckResult {
     /// The check's name.
     pub name: &'static str,

@@ -7,7 +7,7 @@ use steadfast_codec::{Decode, Encode};
 
 use super::super::boots::{BootChainLookupResult, BootId};
 use super::super::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, UNCLAIM};
-use super::super::exchange::{
+use super::super::exchange::{ NodeWork, WorkReport,
     ArrivalRates, ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals, NodeHazards,
     NodeHealthReport, NodeLoad, ReplicaReport,
 };

@@ -21,7 +21,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use steadfast_backup::lines::import::{ImportContent, ImportExpiry, ImportLine, ImportRecord};
 use steadfast_backup::lines::items::ImportItems;
-use steadfast_client::api::bulk::{End, ImportAnswer, ImportPart, NDJSON, ResentImportAnswer};
+use steadfast_client::api::bulk::{End, ImportAnswer, ImportPart, NDJSON};
 use steadfast_client::api::header;
 use steadfast_client::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::limits;
@@ -97,7 +97,6 @@ struct ImportParams {
     first_line: u64,
     /// Whether existing keys are left unchanged.
     if_absent: bool,
-    restore_attempt: Option<u64>,
     /// What a client has said that divides a collection among its requests.
     part: Option<ImportPart>,
     /// Timeout for a stalled body, and for each window.
@@ -175,13 +174,7 @@ pub(super) async fn run_import(
     let (head, body) = request.into_parts();
     let params = parse_import_request(&head.uri, &head.headers);
     let params = params.map_err(|problem| ImportFailure { problem, lines: 0 })?;
-    let node = &handle_for(node, &params).map_err(|problem| ImportFailure { problem, lines: 0 })?;
-    // The cordon of a restore keeps all newer writes out.
-    let guard = if params.restore_attempt.is_some() {
-        RepeatGuard::None
-    } else {
-        RepeatGuard::of_request(&head.headers).map_err(|problem| ImportFailure { problem, lines: 0 })?
-    };
+    let guard = RepeatGuard::of_request(&head.headers).map_err(|problem| ImportFailure { problem, lines: 0 })?;
     let before = params.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let staging_id = params.part.map_or_else(|| u16::from_le_bytes(secret::random_bytes()), |part| part.import_id);
@@ -208,7 +201,7 @@ pub(super) async fn run_import(
     if import.lines_read == 0 {
         return Err(ImportFailure { problem: ErrorCode::BadManifest.with_detail("the body is empty"), lines: 0 });
     }
-    let answer = ResentImportAnswer { answer: import.done, doubts: guard.since().map(ShardRevisions::doubts) };
+    let answer = ImportAnswer { doubts: guard.since().map(ShardRevisions::doubts), ..import.done };
     let mut response = json_response(StatusCode::OK, &answer);
     if let RepeatGuard::BadKey = guard {
         response.headers_mut().insert(header::IMPORT_UNRECORDED, HeaderValue::from_static("bad-key"));
@@ -221,18 +214,6 @@ pub(super) async fn run_import(
     Ok(response)
 }
 
-/// Returns the node handle that writes the imported lines: a restore's handle, if the import is part of a restore.
-fn handle_for(node: &Node, params: &ImportParams) -> Result<Node, Box<Problem>> {
-    let is_admin = node.caller_rights_if_restricted().is_ok_and(|rights| rights.is_none());
-    if params.restore_attempt.is_some() && !is_admin {
-        return Err(ErrorCode::Forbidden.with_detail("a restore takes an administrator"));
-    }
-    // This is all that tells the imports of release 0.3's restore from others.
-    let is_unnamed = is_admin && params.first_line == 2 && !params.if_absent;
-    Ok(node
-        .for_restore(params.restore_attempt.or_else(|| node.admin().unnamed_restore_attempt().filter(|_| is_unnamed))))
-}
-
 fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, Box<Problem>> {
     auth::check_origin(headers)?;
     body::reject_content_encoding(headers)?;
@@ -242,9 +223,8 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
         return Err(ErrorCode::NotNdjson.with_hint(detail, EXAMPLE));
     }
     list::require_proxy_route_mode(headers)?;
-    let known = [QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Restore, QueryParam::Timeout];
+    let known = [QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Timeout];
     let query = QueryParams::parse(uri, &known)?;
-    let restore_attempt = query.number(QueryParam::Restore)?;
     let timeout = query.timeout(limits::TIMEOUT_MAX)?;
     let if_absent = query.parse_bool_param(QueryParam::IfAbsent)?;
     let first_line = match query.get(QueryParam::FirstLine) {
@@ -263,7 +243,7 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
         value.to_str().ok().and_then(ImportPart::parse).ok_or_else(refusal)
     });
     let (db, part) = (query.db()?.unwrap_or_default(), part.transpose()?);
-    Ok(ImportParams { db, first_line, if_absent, restore_attempt, part, timeout })
+    Ok(ImportParams { db, first_line, if_absent, part, timeout })
 }
 
 /// More lines than any file has, as the OpenAPI document states; sums with it cannot overflow.
