@@ -15,7 +15,6 @@ fi
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 
 # The ignored tests that .ci/all runs. .ci/run runs all the others.
-OLDER_UPGRADES='test(/^compat::upgrade::.*release_0_[1234]_/)'
 MEMORY_TESTS='test(/^memory_limit::/)'
 
 # ignored FILTER [FLAG...]: runs those of the ignored tests that the filter selects. Each fails if what it needs is missing.

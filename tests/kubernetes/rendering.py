@@ -19,7 +19,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/steadfast"
-RELEASE_COMMITS = {"0.4.0": "c132a9d8", "0.5.0": "f72ae504"}
+RELEASE_COMMITS = {"0.4.0": "c132a9d8", "0.5.0": "f72ae504", "0.6.0": "f6776322"}
 OPTIONS_OF_0_4: dict[str, Any] = {
     "zones": True, "monitoring": {"enabled": True}, "tls": {"certManager": {"issuerRef": {"name": "ca"}}},
     "backup": {"to": "s3://a/b", "publicKey": "age1abc"}, "podLabels": {"app.kubernetes.io/name": "mine"},

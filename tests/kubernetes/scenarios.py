@@ -22,7 +22,7 @@ from control_plane import await_condition
 from kubelet import API, Kubelet, Pod, answers
 from rendering import CHART, ROOT
 
-RELEASE_0_3 = "9d04e47"
+PREVIOUS, OLDER = "0.6.0", "0.5.0"
 # A failure does not wait until the cluster can spare a pod. kubectl may wait for ever, if a new pod takes the name.
 FAIL_PODS = "kubectl delete pod --grace-period=20 --wait=false "
 
@@ -151,10 +151,11 @@ class Deployment:
     def create_token(self) -> None:
         self.run(f"kubectl create secret generic steadfast --from-literal=token={random.randbytes(24).hex()}")
 
-    def apply_release_0_3(self) -> None:
+    def apply_previous_release(self) -> None:
         self.create_token()
-        self.run("kubectl apply -f -", subprocess.check_output(["git", "show", f"{RELEASE_0_3}:deploy/kubernetes.yaml"], cwd=ROOT, text=True))
-        self.await_cluster("release 0.3", 3)
+        manifest = f"{rendering.RELEASE_COMMITS[PREVIOUS]}:deploy/kubernetes.yaml"
+        self.run("kubectl apply -f -", subprocess.check_output(["git", "show", manifest], cwd=ROOT, text=True))
+        self.await_cluster(f"release {PREVIOUS}", 3)
 
 
 def chart(it: Deployment) -> None:
@@ -405,18 +406,23 @@ def standby(it: Deployment) -> None:
     it.run("helm uninstall standby")
 
 
-def upgrade_of_chart_0_4(it: Deployment) -> None:
-    upgrade_of_chart(it, "0.4.0", accepts_unknown_settings=True)
+def upgrade_of_older_chart_is_refused(it: Deployment) -> None:
+    it.chart = rendering.unpack_chart(OLDER, it.plane.folder)
+    it.helm()
+    it.await_cluster(f"release {OLDER}", 3)
+    it.chart = CHART
+    with it.load():
+        running, earlier = it.kubelet.nodes(), set(it.kubelet.pods)
+        with contextlib.suppress(AssertionError):
+            it.run(f"helm upgrade steadfast {CHART} --reset-then-reuse-values")
+        [check] = [pod for uid, pod in it.kubelet.pods.items() if uid not in earlier and "upgrade-check" in pod.name]
+        assert "release 0.5 cannot run beside" in check.log.read_text() and it.kubelet.nodes() == running, check.log.read_text()
 
 
-def upgrade_of_chart_0_5(it: Deployment) -> None:
-    upgrade_of_chart(it, "0.5.0", accepts_unknown_settings=False)
-
-
-def upgrade_of_chart(it: Deployment, version: str, *, accepts_unknown_settings: bool) -> None:
-    it.chart = released = rendering.unpack_chart(version, it.plane.folder)
+def upgrade_of_previous_chart(it: Deployment) -> None:
+    it.chart = rendering.unpack_chart(PREVIOUS, it.plane.folder)
     it.helm("settings.hold_upgrade=true podLabels.team=a backup.to=s3://a/b")
-    nodes = it.await_cluster(f"release {version}", 3)
+    nodes = it.await_cluster(f"release {PREVIOUS}", 3)
     it.chart = CHART
 
     def await_image(what: str, image: str) -> None:
@@ -428,19 +434,13 @@ def upgrade_of_chart(it: Deployment, version: str, *, accepts_unknown_settings: 
         it.helm("commonLabels.tier=cache serviceAccount.create=true networkPolicy.enabled=true")
         await_image("upgraded, and held", current)
         it.run("helm rollback steadfast")
-        await_image("rolled back", f"steadfast:{version}")
-        changes = "settings.hold_upgrade=false"
-        if accepts_unknown_settings:
-            it.run(f"helm upgrade steadfast {released} --reuse-values --set=settings.log_fromat=json")
-            await_image("with a misspelt setting", f"steadfast:{version}")
-            it.assert_refused("", "settings.log_fromat is not a setting")
-            changes += ",settings.log_fromat=null"
-        it.run(f"helm upgrade steadfast {CHART} --reset-then-reuse-values --set={changes}")
+        await_image("rolled back", f"steadfast:{PREVIOUS}")
+        it.run(f"helm upgrade steadfast {CHART} --reset-then-reuse-values --set=settings.hold_upgrade=false")
         await_image("upgraded", current)
 
 
 def upgrade_by_helm(it: Deployment) -> None:
-    it.apply_release_0_3()
+    it.apply_previous_release()
     with it.load():
         it.helm("token.existingSecret=steadfast", "--take-ownership --force-conflicts")
         assert list(it.await_cluster("taken over by the chart", 3).values()) == [1, 2, 3]
@@ -449,7 +449,7 @@ def upgrade_by_helm(it: Deployment) -> None:
 
 
 def upgrade_by_manifest(it: Deployment) -> None:
-    it.apply_release_0_3()
+    it.apply_previous_release()
     with it.load():
         it.run(f"kubectl apply -f {ROOT}/deploy/kubernetes.yaml")
         assert list(it.await_cluster("upgraded", 3).values()) == [1, 2, 3]

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use steadfast_codec::types::ReleaseVersion;
 use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal, NodeSummary, survey_until_settled};
 use steadfast_client::{Client, ClientError};
+use steadfast_codec::types::ReleaseVersion;
 use tokio::time::{Instant, sleep};
 
 use super::args::{parse_node_id, parse_wait_duration};

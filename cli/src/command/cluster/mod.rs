@@ -207,7 +207,7 @@ Examples:
   steadfast cluster shards auto --wait          returns once the shards that fit into one are merged
   steadfast cluster shards fixed
 
-The cluster serves throughout. All nodes must run release 0.4 or later.";
+The cluster serves throughout.";
 
 const FINISH_UPGRADE_HELP: &str = "\
 Ends an upgrade that nodes hold open with STEADFAST_HOLD_UPGRADE=true. It enables the features of the

@@ -92,7 +92,7 @@ spec:
                 # Only the lookup counts: wget tries one pod, which may be the one that has just failed.
                 try_ready_pod() { busybox timeout 5 wget -Y off -O /dev/null "http://$ready:{{ $ports.http }}/livez" 2>&1; }
                 some_pod_stays() { getent hosts "$ready" || try_ready_pod | grep '^Connecting to'; }
-                # Only a no holds the node. An image of 0.5 lacks the command.
+                # Only a no holds the node.
                 is_needed() { steadfast node may-stop --unless-broken --wait=20s "$STEADFAST_ADVERTISE_PEER"; test $? -eq 9; }
                 # One failed lookup does not end a wait that has begun.
                 if some_pod_stays; then

@@ -13,11 +13,9 @@ spec:
     - from:
         - podSelector: { matchLabels: { app: {{ $name }} } }
     - from:
-        {{- range list "backup" "eviction" "stream" "upgrade-check" }}
+        {{- range list "backup" "eviction" "shrink" "stream" "upgrade-check" }}
         - podSelector: { matchLabels: { app: {{ $name }}-{{ . }} } }
         {{- end }}
-        {{- /* A rollback to 0.4 runs that chart's job, whose pod has only the labels that Kubernetes gives it. */}}
-        - podSelector: { matchLabels: { job-name: {{ $name }}-shrink } }
       ports: [{ port: http }]
     - from: {{ .Values.networkPolicy.clients | default (list (dict "podSelector" dict)) | toJson }}
       ports:

@@ -68,7 +68,7 @@ spec:
           {{- /* A quota on limits would refuse a pod without any, and so an upgrade that needed no job before. */}}
           {{- $usual := dict "requests" (dict "cpu" "10m" "memory" "32Mi") "limits" (dict "cpu" "500m" "memory" "256Mi") }}
           resources: {{ (.Values.hooks).resources | default $usual | toJson }}
-          # Only a no stops the upgrade. An image of 0.5 lacks the command, and a lost secret must not prevent its repair.
+          # Only a no stops the upgrade. A lost secret must not prevent its repair.
           command: [sh, -c, 'steadfast "$@"; test $? -ne 9', check]
           args: [node, may-stop, --unless-broken, --wait=2m, {{ join "," $peers | quote }}]
 {{- end }}

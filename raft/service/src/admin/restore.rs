@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
-use steadfast_codec::types::{Database, GroupId, LogTime, NodeId, Revision, ShardId, Slot};
+use steadfast_codec::types::{Database, GroupId, LogTime, NodeId, Revision, Slot};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, limits};
 use steadfast_io::transport::bootstrap::MEMORY_LIMIT;
 use steadfast_raft::node::api::{RequestError, RequestRefusal};

@@ -75,6 +75,7 @@ mod scrub;
 mod sessions;
 mod stale;
 mod stalled;
+mod upgrade;
 mod uploads;
 mod uses;
 

@@ -18,7 +18,6 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{ByteSink, ByteSource, Decode, Encode, limits};
-use steadfast_state::commands;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::request::{Atomicity, BatchExecutionContext, Condition, Predicate, WriteRequest};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
@@ -29,8 +28,8 @@ use super::codec::{encode_legacy_reply, test_key, unhex};
 use super::operations::{FILLS, call_for_key, random_calls, run_call, state_filled_by};
 
 /// Every release that logs operations.
-const RELEASED: [ReleaseVersion; 4] =
-    [ReleaseVersion::V0_2, ReleaseVersion::V0_3, ReleaseVersion::V0_4, ReleaseVersion::V0_5];
+const RELEASED: [ReleaseVersion; 5] =
+    [ReleaseVersion::V0_2, ReleaseVersion::V0_3, ReleaseVersion::V0_4, ReleaseVersion::V0_5, ReleaseVersion::V0_6];
 
 fn fixture_path(release: ReleaseVersion) -> PathBuf {
     format!("{}/tests/released/{release}.log", env!("CARGO_MANIFEST_DIR")).into()
@@ -105,28 +104,10 @@ fn log_entries_of_past_releases_replay_with_the_same_results() {
 }
 
 #[test]
-fn new_command_option_is_refused_until_all_nodes_are_upgraded() {
-    let check = |command, release| commands::validate_call(&call_for_key(command, "_"), release).map(drop);
-    assert_eq!(check("DELPREFIX a 9", ReleaseVersion::V0_2), Ok(()));
-    assert_eq!(check("DELPREFIX a 9 ALL", ReleaseVersion::V0_3), Ok(()));
-    let refused = check("DELPREFIX a 9 ALL", ReleaseVersion::V0_2).unwrap_err().to_string();
-    assert!(refused.contains("needs release 0.3 on all nodes"), "{refused}");
-    for command in [
-        "SET a b IFEQ c",
-        "BITOP ONE a b",
-        "HSCAN a 0 NOVALUES",
-        "HSETEX a NX FIELDS 1 b c",
-        "ZRANK a b WITHSCORE",
-        "ZUNION 1 a AGGREGATE COUNT",
-        "XADD a KEEPREF * b c",
-        "XADD a IDMPAUTO p * b c",
-        "XTRIM a MAXLEN 1 ACKED",
-        "XREAD STREAMS a +",
-        "XREADGROUP GROUP a b CLAIM 1 STREAMS c >",
-    ] {
-        assert_eq!(check(command, ReleaseVersion::V0_3), Ok(()), "{command}");
-        assert!(check(command, ReleaseVersion::V0_2).is_err(), "{command}");
-    }
+fn previous_release_is_the_one_before_the_latest() {
+    let previous = ReleaseVersion::PREVIOUS;
+    assert_eq!(ReleaseVersion { minor: previous.minor + 1, ..previous }, ReleaseVersion::LATEST);
+    assert_eq!(RELEASED.last(), Some(&previous), "its log is recorded");
 }
 
 #[test]

@@ -7,9 +7,9 @@ use steadfast_codec::{Decode, Encode};
 
 use super::super::boots::{BootChainLookupResult, BootId};
 use super::super::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, UNCLAIM};
-use super::super::exchange::{ NodeWork, WorkReport,
+use super::super::exchange::{
     ArrivalRates, ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeArrivals, NodeHazards,
-    NodeHealthReport, NodeLoad, ReplicaReport,
+    NodeHealthReport, NodeLoad, NodeWork, ReplicaReport, WorkReport,
 };
 use super::super::frame::PeerFrame;
 use super::*;

@@ -9,7 +9,7 @@ use crate::entry::call::{RedisCall, RedisReply};
 use crate::permissions::AclCategory;
 
 /// Deletes a shard's keys by prefix. With `ALL`, more keys than `count` go in one step, without events. Without it, as
-/// during an upgrade from 0.2, the call is repeated until none is left. `SLOTS` is `ALL` for the keys of an encoded
+/// in the entries of 0.2, the call is repeated until none is left. `SLOTS` is `ALL` for the keys of an encoded
 /// [`SlotSet`], and visits every key with the prefix.
 pub const DELPREFIX: CommandSpec = CommandSpec {
     name: "DELPREFIX",

@@ -188,7 +188,8 @@ mod tests {
             r#"{"if": [{"key": "foo", "exists": true}], "then": [{"get": {"key": "bar"}},
             {"get": {"key": "{foo}x"}}, {"get": {"key": "bar"}}]}"#,
         );
-        let expected = "its keys are in 2 slots (slot 5061: bar; slot 12182: foo, {foo}x), and Steadfast-Route forbids forwarding";
+        let expected =
+            "its keys are in 2 slots (slot 5061: bar; slot 12182: foo, {foo}x), and Steadfast-Route forbids forwarding";
         assert_eq!(problem.detail, expected);
         assert!(problem.hint.expect("what to do").contains("{cart7}items"));
         let many: Vec<_> = (0..99).map(|i| format!(r#"{{"get": {{"key": "k{i}"}}}}"#)).collect();
