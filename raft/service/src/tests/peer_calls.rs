@@ -19,6 +19,7 @@ use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::meta::ClusterMap;
 
 use crate::census::CensusUpdate;
+use crate::commands::scripts::SCRIPT_KILL;
 use crate::events::pubsub::SubscriptionKind;
 use crate::events::pubsub::census::{SUBSCRIBER_COUNTS, SubscriberCount};
 use crate::events::pubsub::notifications::{NOTIFY_FLAGS, NotifyFlags, NotifySetting};

@@ -92,7 +92,8 @@ impl KeyedImport<'_, '_> {
     /// Reads the next section. If the body breaks off, none of it is stored, since a repeat would not find its note.
     async fn read_section(&mut self) -> Result<ImportSection, ImportStop> {
         let ImportParams { db, if_absent, timeout, .. } = self.job.params;
-        let mut section = ImportSection { before: self.job.done.clone(), is_open: true, ..ImportSection::default() };
+        let before = self.job.done.clone();
+        let mut section = ImportSection { before: before.clone(), is_open: true, ..ImportSection::default() };
         loop {
             let filled = tokio::select! {
                 biased;
@@ -100,7 +101,7 @@ impl KeyedImport<'_, '_> {
                 filled = self.lines.fill(&mut self.reader, timeout) => filled,
             };
             filled?;
-            let has_grown = section.before.lines + 1 < self.lines.first_line;
+            let has_grown = before.lines + 1 < self.lines.first_line;
             let count = self.lines.count_for_section(db, has_grown).await;
             let texts = &self.lines.texts[..count.unwrap_or(self.lines.texts.len())];
             section.hash = texts.iter().fold(section.hash, |hash, text| extend_hash(hash, text));
