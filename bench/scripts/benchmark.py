@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/drivers"))
 
@@ -134,8 +133,8 @@ def pipelined_set_rate(port: int, requests: int, keys: int) -> float:
     return redis_benchmark(port, ["-t", "set", "-d", "100", "-P", "16"], clients=50, requests=requests, keys=keys)["rps"]
 
 
-def wrk(url: str, script: Path, connections: int, time_s: int, *words: str) -> str:
-    return subprocess.check_output(["wrk", "-t1", f"-c{connections}", f"-d{time_s}s", "-s", script, url, *words], text=True)
+def wrk(url: str, script: Path, connections: int, time_s: int) -> str:
+    return subprocess.check_output(["wrk", "-t1", f"-c{connections}", f"-d{time_s}s", "-s", script, url], text=True)
 
 
 def wrk_rate(output: str) -> float:
@@ -144,11 +143,6 @@ def wrk_rate(output: str) -> float:
         sys.exit(output)
     [rate] = re.findall(r"Requests/sec: *(\S+)", output)
     return float(rate)
-
-
-def quantiles_ms(report: dict[str, Any]) -> dict[float, float]:
-    """The latencies in a report of `steadfast bench`."""
-    return {it["quantile"]: it["us"] / 1_000 for it in report["all"]["quantiles"]}
 
 
 def percentile(values: Sequence[float], percent: int) -> float:
