@@ -7,6 +7,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use steadfast_cli::api::routing::Routing;
+use steadfast_cli::exit::Exit;
 
 use crate::eventually;
 use crate::harness::{ProcessCluster, SMALL, STEADY};
@@ -29,13 +30,18 @@ fn run_cli(cluster: &ProcessCluster, words: &[&str], input: &[u8]) -> Output {
 }
 
 // See exceptions.toml: repeated-commands.
-/// Runs a command until it has succeeded: a busy machine has no leader now and then.
+/// Runs a command that must succeed. It is repeated while the cluster is unavailable, as on a busy machine now and then.
 #[track_caller]
 fn run_cli_until_ok(cluster: &ProcessCluster, words: &[&str], input: &[u8]) -> Output {
     eventually("the command succeeds", || {
         let output = run_cli(cluster, words, input);
-        println!("{:.60}: {}", words.join(" "), output.status);
-        output.status.success().then_some(output)
+        let ending = format!("{:.60}: {}", words.join(" "), output.status);
+        println!("{ending}");
+        if output.status.code() == Some(Exit::Unavailable as i32) {
+            return None;
+        }
+        assert!(output.status.success(), "{ending}: {:.1000}", combined_output(&output));
+        Some(output)
     })
 }
 
