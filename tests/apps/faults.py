@@ -155,8 +155,8 @@ def split_and_merge(cluster: Cluster, queues: list[Queue], jobs: int) -> None:
         change_shards(cluster, change, load)
 
 
-def report(queues: list[Queue], failover: str | None) -> bool:
-    """A client that loses its connection may lose or repeat a job, so then only survival counts.
+def report(queues: list[Queue], failover: str | None, kills: int) -> bool:
+    """A client that loses its connection may repeat a job. A worker whose node is killed may lose the one that it was popping.
 
     A stalled disk kills no node, so every job must run, if perhaps twice. Redis is not judged.
     """
@@ -167,9 +167,16 @@ def report(queues: list[Queue], failover: str | None) -> bool:
     print_row(*COLUMNS, "Result")
     print("|---" * (len(COLUMNS) + 1) + "|")
     all_passed = True
-    for outcome in map(Queue.outcome, queues):
+    for queue in queues:
+        outcome = queue.outcome()
         # See exceptions.toml: jobs-of-a-lost-connection.
-        passed = {"sentinel": outcome.has_survived, "disks": outcome.has_finished}.get(failover or "", outcome.is_flawless)()
+        match failover:
+            case "sentinel":
+                passed = outcome.has_survived(lost_jobs_max=queue.kind.workers * kills)
+            case "disks":
+                passed = outcome.has_finished()
+            case _:
+                passed = outcome.is_flawless()
         print_row(*dataclasses.astuple(outcome), None if failover == "redis" else "passed" if passed else "FAILED")
         all_passed &= passed
     return all_passed or failover == "redis"
@@ -203,7 +210,7 @@ def run(store: Store | SteadfastWithDisks, folder: Path, options: argparse.Names
         for queue in queues:
             while queue.is_alive() and time.monotonic() < deadline and queue.unfinished():
                 time.sleep(3)
-        passed = report(queues, options.failover)
+        passed = report(queues, options.failover, options.kills)
         for failure in failures:
             print(f"FAILED: {failure}", flush=True)
         return passed and not failures

@@ -59,12 +59,12 @@ class Outcome:
     stalls: int
     faults_at_work: int
 
-    def has_survived(self) -> bool:
-        return not (self.exits or self.stalls or self.overlaps)
+    def has_survived(self, lost_jobs_max: int = 0) -> bool:
+        return self.missing <= lost_jobs_max and not (self.exits or self.stalls or self.overlaps)
 
     def has_finished(self) -> bool:
         """Whether every job has run, if perhaps twice."""
-        return self.has_survived() and not (self.refused or self.missing or self.unfinished)
+        return self.has_survived() and not (self.refused or self.unfinished)
 
     def is_flawless(self) -> bool:
         return self.has_finished() and not (self.errors or self.repeated)
