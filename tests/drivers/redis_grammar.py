@@ -91,7 +91,7 @@ PFADD hllkey | PFADD hllkey value member entry | PFCOUNT hllkey | PFCOUNT hllkey
 PFMERGE hllkey | PFMERGE hllkey hllkey key
 GEORADIUS geokey lon lat radius far STORE key | GEORADIUSBYMEMBER geokey member radius far COUNT 100 STORE key
 EVAL script 0 | EVAL script 0
-OBJECT ENCODING key | OBJECT REFCOUNT key | DUMP nokey | ECHO value | PING | PING value | NOSUCH key | GET | SELECT db | TTL nokey | PTTL nokey
+OBJECT ENCODING key | OBJECT ENCODING anykey | OBJECT REFCOUNT anykey | DUMP nokey | ECHO value | PING | PING value | NOSUCH key | GET | SELECT db | TTL nokey | PTTL nokey
 """.replace("\n", "|").split("|")
 RECENT_GRAMMAR = """
 SET key value compare value | SET key value compare digest GET | DELEX key | DELEX key compare value | DELEX key compare digest | DIGEST key
@@ -110,7 +110,7 @@ XNACK key group mode IDS 2 entry 100-0 | XNACK key group FAIL IDS 1 entry RETRYC
 DRAWN = {
     "compare": ["IFEQ", "IFNE", "IFDEQ", "IFDNE"], "digest": ["78af5f94892f3950", "0" * 16], "operator": ["DIFF", "DIFF1", "ANDOR", "ONE"],
     "policy": ["KEEPREF", "DELREF", "ACKED"], "mode": ["SILENT", "FAIL", "FATAL"],
-    "key": KEYS, "value": VALUES, "number": NUMBERS, "fraction": FRACTIONS, "unit": UNITS, "bit": ["0", "1", "2"],
+    "key": KEYS, "anykey": KEYS + sum(TYPED.values(), []), "value": VALUES, "number": NUMBERS, "fraction": FRACTIONS, "unit": UNITS, "bit": ["0", "1", "2"],
     "db": ["0", "0", "0", "1", "16", "x"],
     "small": ["0", "3", "8", "17", "100", "-1", "x", "#2"], "field": ["u8", "i5", "u1", "i64", "u63", "u64", "x"],
     # None that ends while this runs.
@@ -136,6 +136,10 @@ def draw_command(rng: random.Random, rule: list[str]) -> list[str]:
     def draw(word: str) -> str:
         if word == "key" and rng.random() < 0.95:
             return rng.choice(TYPED[kind] if kind else KEYS)
-        return rng.choice(KEYS + sum(TYPED.values(), []) if word == "key" else DRAWN[word])
+        return rng.choice(DRAWN["anykey" if word == "key" else word])
 
     return [draw(word) if word in DRAWN else word for word in rule]
+
+
+def keys_in(words: list[str]) -> list[str]:
+    return [word for word in words if word.startswith("{t}")]
