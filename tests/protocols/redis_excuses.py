@@ -38,6 +38,7 @@ WRONG_ANSWERS: list[tuple[str, str, object, object]] = [
     ("SET {t}k 1", "INCREX {t}k BYFLOAT 3 UBOUND 2 SATURATE", [b"2", b"1"], [b"4", b"3"]),
     ("RPUSH {t}k a b", "LSET {t}k 1 c", ("+", "OK"), "error ERR index out of range"),
     ("RPUSH {t}k a b", "SORT {t}k ALPHA", [b"a", b"b"], [b"a", b"a"]),
+    ("SET {t}k 1 EX 2000", "EXPIRE {t}k 1000 GT", (":", "0"), (":", "1")),
     ("SET {t}k 1", "EXPIRETIME {t}k", (":", "-1"), (":", "-2")),
     ("SET {t}k 1 EXAT 4000000000", "EXPIRETIME {t}k", (":", "4000000000"), (":", "4000001000")),
     ("SET {t}k 1", "OBJECT ENCODING {t}k", b"int", b"hashtable"),
@@ -46,8 +47,17 @@ WRONG_ANSWERS: list[tuple[str, str, object, object]] = [
 
 
 def number_before(words: list[str], redis: Client) -> str:
-    """Returns what a command that is about to run would add a fraction to."""
-    return str(redis.pipeline([["GET", words[1]]])[0] or 0) if words[0] in ("INCRBYFLOAT", "INCREX") else ""
+    """Returns the number with which a command that is about to run will compute, if an excuse depends on it."""
+    match words:
+        case ["INCRBYFLOAT" | "INCREX", key, *_]:
+            read = ["GET", key]
+        case ["HINCRBYFLOAT", key, field, _]:
+            read = ["HGET", key, field]
+        case ["EXPIRE" | "PEXPIRE", key, *_]:
+            read = ["PTTL", key]
+        case _:
+            return ""
+    return str(redis.pipeline([read])[0] or 0)
 
 
 def may_differ(words: list[str], theirs: object, ours: object, redis: Client, before: str) -> bool:
@@ -60,7 +70,10 @@ def may_differ(words: list[str], theirs: object, ours: object, redis: Client, be
         case ["EXPIRETIME" | "PEXPIRETIME" as name, _], (":", str(their_time)), (":", str(our_time)):
             times, per_second = (int(their_time), int(our_time)), 1_000 if name == "PEXPIRETIME" else 1
             return 0 < min(times) and max(times) - min(times) <= exceptions.bound("expiry-times") * per_second
-        case ["INCRBYFLOAT", _, increment], bytes(), bytes(total):
+        case ["EXPIRE" | "PEXPIRE" as name, _, life, *options], (":", "0" | "1"), (":", "0" | "1") if {"GT", "LT"} & {*options}:
+            life_ms = int(life) * (1_000 if name == "EXPIRE" else 1)
+            return 0 <= life_ms - int(before) <= exceptions.bound("expiry-times") * 1_000
+        case ["INCRBYFLOAT" | "HINCRBYFLOAT", *_, increment], bytes(), bytes(total):
             return total.decode() == decimal_sum(before, increment)
         case ["INCREX", _, "BYFLOAT", increment, *_], [bytes(), bytes(their_change)], [bytes(total), bytes(change)]:
             # A sum that a bound has cut is no excuse.
@@ -75,6 +88,9 @@ def may_differ(words: list[str], theirs: object, ours: object, redis: Client, be
         case ["SORT", _], "error ERR One or more scores can't be converted into double", list(items):
             # See exceptions.toml: sorting-of-empty-items.
             return b"" in items and all(re.fullmatch(rb"[-+.e\d]*|-?inf", item) for item in items)
+        case ["SORT", key, "BY", "nosort"], list(their_items), list(items):
+            # See exceptions.toml: order-of-an-unsorted-set.
+            return redis.ask("TYPE", key) == "set" and sorted(their_items) == sorted(items)
         case ["SORT" | "SORT_RO", key, *options], list(their_items), list(items) if "ALPHA" in options and "BY" not in options:
             # See exceptions.toml: sorting-of-zero-bytes.
             has_zero_byte = any("\0" in item for item in redis.ask("SORT_RO", key, "ALPHA"))
