@@ -1,20 +1,8 @@
 //! What the namespaces of a cluster would do to keys that are copied into it.
 
-use std::collections::BTreeMap;
-
 use steadfast_cli::output::escape::escape_line;
-use steadfast_client::api::namespace::NamespaceView;
 use steadfast_client::api::units::format_size;
-use steadfast_client::exit::Exit;
 use steadfast_client::{Client, ClientError};
-
-pub(crate) async fn visible_namespaces(client: &Client) -> Result<BTreeMap<String, NamespaceView>, ClientError> {
-    match client.namespaces().await {
-        // Releases before 0.6 show them only to administrators.
-        Err(error) if error.exit() == Exit::NotAuthorised => Ok(BTreeMap::new()),
-        listed => Ok(listed?.namespaces),
-    }
-}
 
 /// Returns a warning for each limit that applies to keys with `prefix`. Default TTLs apply only to those that are `imported`.
 pub(crate) async fn namespace_warnings(
@@ -23,7 +11,7 @@ pub(crate) async fn namespace_warnings(
     imported: bool,
 ) -> Result<Vec<String>, ClientError> {
     let mut warnings = Vec::new();
-    for (name, namespace) in visible_namespaces(client).await? {
+    for (name, namespace) in client.namespaces().await?.namespaces {
         let (name, own) =
             (escape_line(name.as_bytes()), namespace.prefix.strip_suffix('*').unwrap_or_default().as_bytes());
         if own.starts_with(prefix) || prefix.starts_with(own) {

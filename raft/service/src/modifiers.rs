@@ -234,8 +234,7 @@ impl Node {
 
     /// Returns what makes a command about a lock take effect once, if this handle was given an idempotency key.
     pub(super) fn session_idempotency(&self, command: &SessionCommand) -> Result<Option<Idempotency>, RequestError> {
-        // Release 0.3 heeds no key on such commands.
-        if command.release.is_none() || !command.operation.takes_idempotency_key() {
+        if !command.operation.takes_idempotency_key() {
             return Ok(None);
         }
         if Mutant::ReleaseRunsAgain.is_enabled() && matches!(command.operation, SessionOperation::Release { .. }) {

@@ -1,7 +1,5 @@
 //! Responses too large for a frame. They are sent one after another, in pieces, and only when nothing else waits: so
 //! they delay Raft's responses by no more than what the socket buffers.
-//!
-//! A node of release 0.2 never gets one: it asks for nothing that large, and no such value exists beside it.
 
 use std::collections::VecDeque;
 

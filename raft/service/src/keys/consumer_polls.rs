@@ -1,8 +1,8 @@
 //! The `idle` time of a stream's consumer, which a read or a claim resets even if it finds nothing.
 //!
 //! The stream records such reads only by [periods](limits::POLL_PERIOD_MS), or each poll of a script or a blocked client
-//! would cost a write. For the exact time, and while the cluster has nodes of release 0.5, each node also remembers the
-//! reads of its own clients, and `XINFO CONSUMERS` asks all nodes.
+//! would cost a write. For the exact time, each node also remembers the reads of its own clients, and `XINFO CONSUMERS`
+//! asks all nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,8 +5,7 @@
 //! ```
 //!
 //! That is 53 bits, which a JavaScript number holds exactly. Each part wraps around, so an id returns after 1,024
-//! restarts or a billion connections, but never while it is in use. Node 0 is a node outside any cluster. The ids of
-//! release 0.3 look like those, and so name no client here.
+//! restarts or a billion connections, but never while it is in use. Node 0 is a node outside any cluster.
 
 use steadfast_codec::types::{BootNumber, NodeId};
 

@@ -358,8 +358,7 @@ impl CommandPipeline {
         let can_cross = port.node.commands().can_cross_shards();
         let planner = WavePlanner {
             place: |command: &PipelinedCall| command.placement(&place),
-            // Beside release 0.2 no batch can cross shards, and a wave for each command would outlast clients'
-            // timeouts.
+            // Where no batch can cross shards, a wave for each command would outlast clients' timeouts.
             order: if can_cross && !Mutant::PipelineReordered.is_enabled() { port.order } else { PipelineOrder::Shard },
             scripts_cross: can_cross,
             may_gather: can_cross && self.may_gather,

@@ -14,7 +14,7 @@ use super::reply::is_definitely_not_applied;
 
 #[derive(Debug)]
 pub(super) struct CrossSlotSplitCommand {
-    /// For each slot, the calls to run atomically: several only if one cannot take all its keys, as before 0.3.
+    /// For each slot, the calls to run atomically: several only if one cannot take all its keys.
     pub(super) subcalls: Vec<Vec<RedisCall>>,
     pub(super) merge: CrossSlotReplyMerge,
 }

@@ -16,7 +16,6 @@ use steadfast_state::entry::namespace::NamespaceTable;
 use steadfast_state::machine::StoredKeyValue;
 
 use crate::load::cluster::{LoadError, TargetCluster};
-use crate::namespaces::visible_namespaces;
 
 #[derive(Debug, Default)]
 pub(super) struct Budgets {
@@ -101,7 +100,7 @@ impl Budgets {
             Some(Budget::of_node(*node, shards, it.policy != "noeviction", it.memory_bytes_max?, it.memory_bytes))
         });
         let mut all = Self { budgets: budgets.collect(), ..Self::default() };
-        for (name, namespace) in visible_namespaces(client).await? {
+        for (name, namespace) in client.namespaces().await?.namespaces {
             let led_bytes = stats.iter().filter_map(|(_, it)| it.namespaces.get(&name)).map(|it| it.bytes).sum();
             let in_shard = |shard: &Shard| {
                 stats.iter().filter_map(|(_, it)| it.namespace_bytes_by_shard.get(&name)?.get(&shard.id)).max().copied()

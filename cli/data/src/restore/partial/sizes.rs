@@ -68,14 +68,13 @@ mod tests {
 
     use super::*;
 
-    /// A node of release 0.5, which refuses the user's commands.
+    /// A node that refuses all of the user's requests.
     #[derive(Debug)]
-    struct OlderNode;
+    struct RefusingNode;
 
-    impl Transport for OlderNode {
-        fn send(&self, request: Request) -> oneshot::Receiver<Response> {
-            let (status, code): (u16, &str) =
-                if request.url().path() == "/v1/command" { (403, "forbidden") } else { (404, "no-such-route") };
+    impl Transport for RefusingNode {
+        fn send(&self, _request: Request) -> oneshot::Receiver<Response> {
+            let (status, code) = (403_u16, "forbidden");
             let problem = json!({
                 "code": code, "title": "", "status": status, "detail": "", "outcome": "not_applied", "retry": "never",
             });
@@ -91,9 +90,9 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_an_older_node_does_not_tell_are_unknown() {
+    fn sizes_that_a_user_is_not_told_are_unknown() {
         steadfast_sim::simulate(7, async {
-            let client = Client::new(&["http://node".to_owned()], None).unwrap().with_transport(Arc::new(OlderNode));
+            let client = Client::new(&["http://node".to_owned()], None).unwrap().with_transport(Arc::new(RefusingNode));
             assert_eq!(sizes_for_user(&client, &[key(0, 1)]).await.unwrap(), None);
         });
     }

@@ -8,8 +8,7 @@
 //! ```
 //!
 //! So they take little of a connection that has entries and heartbeats to bring, and keep their order. A frame that is
-//! not answered may have arrived or not, and is not sent again. Release 0.2 answers with no counts, and ignores those
-//! that it gets.
+//! not answered may have arrived or not, and is not sent again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

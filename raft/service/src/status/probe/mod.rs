@@ -57,7 +57,7 @@ pub struct ProbeStats {
 }
 
 impl StatusHandle<'_> {
-    /// Starts the linearizability probe, which runs once all nodes have release 0.3.
+    /// Starts the linearizability probe.
     pub fn start_probe(self) {
         self.inner.probe.origin.get_or_init(|| (runtime::task_rng().random(), Instant::now()));
         let node = self.node.clone();

@@ -5,12 +5,6 @@ use steadfast_state::entry::call::{RedisCall, RedisReply};
 
 use super::*;
 
-async fn wait_for_release_0_4(hosts: &[SimHost]) {
-    while hosts.iter().any(|host| host.node.cluster_release() < steadfast_codec::types::ReleaseVersion::V0_4) {
-        sleep(Duration::from_millis(100)).await;
-    }
-}
-
 fn partition(fabric: &SimNetwork, some: &[usize], count: usize) {
     for (one, other) in some.iter().flat_map(|one| (0..count).map(move |other| (one, other))) {
         if !some.contains(&other) {
@@ -27,7 +21,6 @@ fn a_forwarded_read_needs_a_quorum_check_unless_sender_and_leader_are_a_majority
             let one =
                 BootstrapRequest { shards: Some(1), replicas: replicas.try_into().unwrap(), ..bootstrap_request(&all) };
             hosts[0].node.admin().init_cluster(one, Instant::now() + PATIENCE).await.expect("all are free");
-            wait_for_release_0_4(&hosts).await;
             sleep(Duration::from_secs(10)).await;
             let shard = |host: usize| hosts[host].node.inner.replicas.get(SHARD).expect("it has a replica");
             let leader = (0..replicas).find(|host| shard(*host).is_leader()).expect("somebody leads");
@@ -63,7 +56,6 @@ fn a_senders_higher_vote_confirms_no_leader() {
 fn a_node_reads_the_shards_that_it_leads_together_but_only_with_a_majority() {
     with_hosts(3, |hosts, fabric| async move {
         hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
-        wait_for_release_0_4(&hosts).await;
         sleep(Duration::from_secs(10)).await;
         let (node, names) = (&hosts[0].node, (0..20).map(|number| format!("key {number}")));
         for shard in (1..=6).map(ShardId) {

@@ -48,7 +48,7 @@ async fn survey(app: &HttpSharedState) -> ClusterReport {
     views.push(EndpointStatusResult { endpoint, view: Ok(local_view(app)) });
     let reported = view::shards_to_wire(&app.node.status().cluster(), &app.node.status().shard_reports());
     let mut report = ClusterReport::from_status_and_peer_reports(views, &[reported]);
-    // A node before release 0.3 gives no view over the peer connection, though it is reachable.
+    // A node that is reachable may have been too slow to give its view.
     let builds = app.node.status().node_reports();
     for node in report.nodes.iter_mut().filter(|node| node.well && node.version.is_none()) {
         node.version = builds.iter().find(|it| it.node.0 == node.id).map(|it| it.build.clone());

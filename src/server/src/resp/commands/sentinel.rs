@@ -97,7 +97,7 @@ async fn sentinels(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
     let others = view.instances.iter().filter(|it| !it.is_local);
     let nodes = port.node.status().redis_nodes();
     let offset_of = |node: NodeId| nodes.iter().find(|it| it.node == node)?.sentinel_offset;
-    // Without a Sentinel port here, clients use the Redis ports. A node before 0.6 most likely has the same offset.
+    // Without a Sentinel port here, clients use the Redis ports. A node that has not told its offset most likely has the same.
     let own_offset = offset_of(port.node.id()).filter(|offset| *offset != 0);
     let described = others.map(|other| {
         let more = [
