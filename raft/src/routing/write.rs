@@ -168,6 +168,11 @@ impl ShardRequest for ShardAdminCommandRequest {
         false
     }
 
+    fn precedes_release(&self) -> bool {
+        use MetaCommand::{Bootstrap, BootstrapWithAutoShards, Release};
+        matches!(self.command, LogCommand::Meta(Bootstrap(_) | BootstrapWithAutoShards(_) | Release(_)))
+    }
+
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         match router.propose(shard, self.command.clone(), None, deadline).await?.reply.result {
             LogCommandResult::Owned { epoch } => Ok((epoch, false)),

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use super::releases::V0_5 as PREVIOUS;
+use super::releases::PREVIOUS;
 use crate::eventually;
 use crate::harness::{ProcessCluster, STEADY};
 use crate::process::{NodeProcess, PROGRAM};

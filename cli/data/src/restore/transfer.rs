@@ -29,7 +29,7 @@ use super::intent::RequestedRestore;
 use super::loader::KeyLoader;
 use crate::environment::{random_number, wall_ms};
 use crate::load::BATCH_BYTES;
-use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
+use crate::load::cluster::{BatchSender, LoadError, TargetCluster, settings_of};
 
 const CONCURRENT_REQUESTS: usize = 4;
 /// How long a restore repeats a request after its first failure: longer than a failover.
@@ -149,7 +149,7 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) async fn finish(self) -> Result<(), CliError> {
-        let settings = TargetCluster::new(self.client.clone()).settings_from(self.backup).await;
+        let settings = settings_of(self.backup);
         let finish = finish_request(self.backup, &settings.map_err(|error| load_interrupted(&error))?, self.attempt);
         repeat_through_failovers(|| self.client.finish_restore(&finish)).await.map_err(|error| interrupted(&error))
     }
@@ -197,7 +197,7 @@ fn may_succeed_in_new_attempt(error: &LoadError) -> bool {
     match error {
         LoadError::Cluster(error) => error.is_transient() || error.has_code(code::RESTORE_SUPERSEDED),
         LoadError::Ended | LoadError::Superseded | LoadError::TooSlow { .. } => true,
-        LoadError::Refused(_) | LoadError::Unreadable(_) => false,
+        LoadError::Refused(_) | LoadError::Unreadable(_) | LoadError::OldRelease => false,
     }
 }
 

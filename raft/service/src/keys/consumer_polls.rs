@@ -1,8 +1,8 @@
 //! The `idle` time of a stream's consumer, which a read or a claim resets even if it finds nothing.
 //!
 //! The stream records such reads only by [periods](limits::POLL_PERIOD_MS), or each poll of a script or a blocked client
-//! would cost a write. For the exact time, and while the cluster has nodes of release 0.5, each node also remembers the
-//! reads of its own clients, and `XINFO CONSUMERS` asks all nodes.
+//! would cost a write. For the exact time, each node also remembers the reads of its own clients, and `XINFO CONSUMERS`
+//! asks all nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use steadfast_codec::types::Database;
-use steadfast_codec::{Feature, LIST32, layout, limits};
+use steadfast_codec::{LIST32, layout, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::elapsed_ms;
@@ -29,7 +29,7 @@ const CONSUMERS_MIN: usize = 1 << 15;
 
 /// The request is the hash of a group.
 pub(crate) const CONSUMER_POLLS: PeerCall<u64, PollAges> =
-    PeerCall::new(PeerRequestKind::ConsumerPolls).needs(Feature::ConsumerPolls).timeout(Duration::from_millis(500));
+    PeerCall::new(PeerRequestKind::ConsumerPolls).timeout(Duration::from_millis(500));
 
 /// The hashes of consumers' names, each with the milliseconds since one of its reads.
 #[derive(Debug)]

@@ -10,8 +10,6 @@ use steadfast_client::{Client, ClientError};
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
 
-use crate::load::cluster::is_of_older_node;
-
 pub(super) const CONCURRENT_COMMANDS: usize = 32;
 /// So many bytes of names fit into a request, in base64url.
 const NAMES_BYTES_MAX: usize = limits::VALUE_BYTES_MAX / 2;
@@ -21,7 +19,7 @@ const _: () = assert!(limits::LONG_KEY_BYTES_MAX <= NAMES_BYTES_MAX);
 pub(super) async fn sizes_for_user(client: &Client, keys: &[Key]) -> Result<Option<Vec<u64>>, ClientError> {
     match sizes_for_writer(client, keys).await {
         // A user who only reads may still run `--check`.
-        Err(error) if is_of_older_node(&error) || error.exit() == Exit::NotAuthorised => {}
+        Err(error) if error.exit() == Exit::NotAuthorised => {}
         sizes => return sizes.map(Some),
     }
     match memory_usages(client, keys).await {
@@ -70,14 +68,13 @@ mod tests {
 
     use super::*;
 
-    /// A node of release 0.5, which refuses the user's commands.
+    /// A node that refuses all of the user's requests.
     #[derive(Debug)]
-    struct OlderNode;
+    struct RefusingNode;
 
-    impl Transport for OlderNode {
-        fn send(&self, request: Request) -> oneshot::Receiver<Response> {
-            let (status, code): (u16, &str) =
-                if request.url().path() == "/v1/command" { (403, "forbidden") } else { (404, "no-such-route") };
+    impl Transport for RefusingNode {
+        fn send(&self, _request: Request) -> oneshot::Receiver<Response> {
+            let (status, code) = (403_u16, "forbidden");
             let problem = json!({
                 "code": code, "title": "", "status": status, "detail": "", "outcome": "not_applied", "retry": "never",
             });
@@ -93,9 +90,9 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_an_older_node_does_not_tell_are_unknown() {
+    fn sizes_that_a_user_is_not_told_are_unknown() {
         steadfast_sim::simulate(7, async {
-            let client = Client::new(&["http://node".to_owned()], None).unwrap().with_transport(Arc::new(OlderNode));
+            let client = Client::new(&["http://node".to_owned()], None).unwrap().with_transport(Arc::new(RefusingNode));
             assert_eq!(sizes_for_user(&client, &[key(0, 1)]).await.unwrap(), None);
         });
     }
