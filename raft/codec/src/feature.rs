@@ -32,7 +32,10 @@ macro_rules! features {
 }
 
 // Each row is a doc comment, and then `Name: V0_7,`.
-features! {}
+features! {
+    /// A new cluster's claims and first map say that its shards are automatic.
+    AutoShardsAtBootstrap: V0_7,
+}
 
 impl ReleaseVersion {
     #[inline]

@@ -20,11 +20,10 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use rand::RngExt;
-use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, NodeId, ReleaseVersion, SlotMapEpoch};
+use steadfast_codec::{Feature, limits};
 use steadfast_io::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, CLAIM, INIT_META_SHARD, UNCLAIM};
 use steadfast_raft::node::api::{BootstrapError, BootstrapRequest, BootstrappedCluster};
-use steadfast_raft::node::build_release;
 use steadfast_raft::node::context::{NodeContext, RoutingTable};
 use steadfast_raft::node::directory::identity::BootstrapClaimError;
 use steadfast_raft::node::replicas::LocalReplicas;
@@ -217,16 +216,16 @@ impl ClusterBootstrapper {
         Ok(())
     }
 
-    /// Checks that no founder of a cluster with automatic shards runs an earlier release than this node. It would take the
-    /// claim, and might then stop at the entry with the first map.
+    /// Checks that all founders know automatic shards, if the claim has them. Another would take the claim too, and then
+    /// stop at the entry with the first map.
     async fn check_releases(&self, claim: &BootstrapClaim) -> Result<(), BootstrapClaimFailure> {
         for (_, address) in other_claimed_nodes(claim).filter(|_| claim.has_auto_shards()) {
             let info = self.ctx.transport().fetch_node_info(address).await;
             let build = info.map_err(|error| BootstrapClaimFailure::Unknown(error.to_string()))?.build;
-            if ReleaseVersion::parse(&build).is_none_or(|release| release < build_release()) {
+            if !ReleaseVersion::parse(&build).is_some_and(|release| release.has(Feature::AutoShardsAtBootstrap)) {
                 return Err(BootstrapClaimFailure::Refused(format!(
                     "{address} runs {build}; start all nodes of a new cluster with release {}, or give a number of shards",
-                    build_release()
+                    Feature::AutoShardsAtBootstrap.release()
                 )));
             }
         }
