@@ -232,7 +232,7 @@ const PROVOCATIONS: &[Provocation] = &[
     ("operation-in-effect", Note, "history 4 --wait", |it| {
         let operation = json!({
             "id": 4, "kind": "add", "node": 4, "by": "::1", "begun_ms": 1, "state": "running", "changes_made": 1,
-            "changes_left": 2, "bytes_left": 0,
+            "changes_left": 2, "bytes_left": 0, "bytes": 0, "warnings": [],
         });
         it.status.add_operation_notices(&[from_value(operation).unwrap()]);
     }),

@@ -488,11 +488,6 @@ fn assert_resumed_list_is_whole_or_absent(node: &NodeProcess, folder: &Path) {
 
 /// Returns the address of a relay to `node`, which cuts a connection in place of the answer that has `words`.
 fn relay_that_loses_an_answer(node: SocketAddr, words: &'static str) -> SocketAddr {
-    relay_answers(node, move |answer| !String::from_utf8_lossy(answer).contains(words))
-}
-
-/// Returns the address of a relay to `node`. `passes` may change each answer, or have its connection cut.
-fn relay_answers(node: SocketAddr, passes: impl Fn(&mut [u8]) -> bool + Copy + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     let relay = move |mut client: TcpStream| -> io::Result<()> {
@@ -502,7 +497,7 @@ fn relay_answers(node: SocketAddr, passes: impl Fn(&mut [u8]) -> bool + Copy + S
         let mut buffer = vec![0; 64 << 10];
         loop {
             let count = answers.read(&mut buffer)?;
-            if count == 0 || !passes(&mut buffer[..count]) {
+            if count == 0 || String::from_utf8_lossy(&buffer[..count]).contains(words) {
                 return client.shutdown(Shutdown::Both);
             }
             client.write_all(&buffer[..count])?;
@@ -600,26 +595,6 @@ fn a_resumed_import_names_ten_keys_that_it_leaves_out_and_counts_none_as_present
         }
         assert_eq!(String::from_utf8_lossy(&resumed.stdout).trim(), "imported 0 keys, 1 were there");
     }
-}
-
-#[test]
-fn an_import_resumes_with_a_warning_at_a_cluster_that_tells_no_revisions() {
-    let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
-    let folder = cluster.root.path();
-    // Until its upgrade from 0.5 is finished, a cluster answers without this header.
-    let older = relay_answers(cluster.nodes[0].http, |answer| {
-        let name = b"steadfast-import-since";
-        if let Some(at) = answer.windows(name.len()).position(|it| it == name) {
-            answer[at] = b'x';
-        }
-        true
-    });
-    std::fs::write(folder.join("keys"), key_lines(3)).expect("it can be written");
-    interrupt_import(older, folder, "\"stored\":3,");
-    assert_eq!(import_keys_at(older, folder, &["--resume", "--in-doubt", "skip"]).status.code(), Some(9));
-    let resumed = import_keys_at(older, folder, &["--resume"]);
-    assert_eq!(expect_success(&resumed).trim(), "imported 3 keys");
-    assert!(String::from_utf8_lossy(&resumed.stderr).contains("warning: until its upgrade"));
 }
 
 #[test]

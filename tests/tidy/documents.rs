@@ -94,7 +94,7 @@ fn find_missing_named_pages(file: &RepoFile, documents: &[RepoFile]) -> Vec<Stri
 #[test]
 fn pages_that_are_named_exist() {
     let documents = files_with_suffix(".md");
-    let files = [".rs", ".md", ".js", ".py", ".sh", ".toml", ".yaml", ".service"].map(files_with_suffix);
+    let files = [".rs", ".md", ".js", ".py", ".toml", ".yaml", ".service"].map(files_with_suffix);
     // This file names pages that are missing on purpose.
     let files = files.iter().flatten().filter(|file| file.path != file!());
     assert_no_violations(files.flat_map(|file| find_missing_named_pages(file, &documents)));

@@ -11,7 +11,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("raft/io/src/", "wal snapshot transport"),
     (
         "raft/state/src/",
-        "failure entry limit context relocation values sessions idempotency keyspace permissions commands machine",
+        "rules failure entry limit context relocation values sessions idempotency keyspace permissions commands machine",
     ),
 ];
 

@@ -243,6 +243,7 @@ mod tests {
             let json = json!({
                 "id": 7, "kind": kind, "node": 4, "by": "::1", "begun_ms": 1, "state": state,
                 "failed": failed, "changes_made": changes_made, "changes_left": 0,
+                "bytes": 0, "bytes_left": 0, "warnings": [],
             });
             serde_json::from_value(json).expect("an operation")
         };

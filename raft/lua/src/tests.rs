@@ -68,7 +68,9 @@ fn lua_values_convert_to_replies() {
     assert_eval("return redis.error_reply('NO')", "ERR NO");
     assert_eval("return KEYS[1] .. ARGV[1] .. ARGV[2] .. #ARGV", "kab2");
     assert_eval("return function() end", "Nil");
-    assert_eval("local t = {} t[1] = t return t", "ERR the answer of the script has too many tables in tables");
+    with_server_stack(|| {
+        assert_eval("local t = {} t[1] = t return t", "ERR the answer of the script has too many tables in tables")
+    });
 }
 
 #[test]
@@ -162,33 +164,22 @@ fn with_server_stack(test: fn()) {
 }
 
 /// Returns whether a script may reply with so many tables in each other. If so, the reply must be readable in the log.
-fn accepts_nesting(release: ReleaseVersion, first: &str, around: &str, depth: u16) -> bool {
+fn accepts_nesting(first: &str, around: &str, depth: u16) -> bool {
     let text = format!("{first} local t = 1 for _ = 1, {depth} do t = {around} end return t");
-    let LogCommand::Write(mut batch) = eval_command(&text, &["0"]) else { unreachable!("scripts are calls") };
-    batch.batch_options_mut().unwrap().release = release;
-    let reply = apply_on_both_replicas(&mut state_with_all_slots(), LogCommand::Write(batch));
+    let reply = apply_on_both_replicas(&mut state_with_all_slots(), eval_command(&text, &["0"]));
     assert!(RedisReply::from_bytes(reply.to_bytes()).is_ok(), "{text}");
     reply.failure().is_none()
 }
 
 const PUBLISH: &str = "redis.call('publish', 'c', 'm')";
 
-/// Nodes before 0.6 halt at an entry that is nested over 32 deep, and count the messages as a level.
-#[test]
-fn reply_nests_no_deeper_than_older_nodes_decode() {
-    for (first, depth_max) in [("", 32), (PUBLISH, 31)] {
-        assert!(accepts_nesting(ReleaseVersion::V0_5, first, "{t}", depth_max));
-        assert!(!accepts_nesting(ReleaseVersion::V0_5, first, "{t}", depth_max + 1));
-    }
-}
-
 #[test]
 fn replies_and_json_nest_500_deep() {
     with_server_stack(|| {
         for first in ["", PUBLISH] {
             for around in ["{t}", "{map = {a = t}}", "{set = {[t] = true}}"] {
-                assert!(accepts_nesting(ReleaseVersion::V0_6, first, around, 500), "{first} {around}");
-                assert!(!accepts_nesting(ReleaseVersion::V0_6, first, around, 501), "{first} {around}");
+                assert!(accepts_nesting(first, around, 500), "{first} {around}");
+                assert!(!accepts_nesting(first, around, 501), "{first} {around}");
             }
         }
         assert_eval(
@@ -626,26 +617,16 @@ fn script_over_the_brief_time_limit_rolls_back_its_batch() {
 }
 
 #[test]
-fn undone_batch_names_its_killed_script_once_all_nodes_understand_that() {
-    for (release, expected) in [(ReleaseVersion::V0_5, KILLED), (ReleaseVersion::V0_6, limit::killed_at(1))] {
-        let LogCommand::Write(mut batch) = eval_command("return 1", &["0"]) else { unreachable!("scripts are calls") };
-        batch.commands.push(batch.commands[0].clone());
-        let options = batch.batch_options_mut().unwrap();
-        (options.release, options.is_transaction) = (release, true);
-        let killed = LogCommand::Write(batch.with_script_time(ScriptTimeLimit::AfterTrial(vec![(1, KILLED)].into())));
-        let entry =
-            TimestampedLogCommands { stamp: LogTime(2_000), expired_max: 0, eviction: None, commands: vec![killed] };
-        let outcome =
-            state_with_all_slots().expand_scripts_into_writes(entry, &mut run_script).script_replies.remove(0);
-        assert_eq!(outcome.unwrap().write_result(), Some(&WriteResult::Undone(expected)));
-    }
-}
-
-/// A node of 0.2 could not decode them.
-#[test]
-fn resp3_types_are_withheld_until_all_nodes_are_upgraded() {
-    let reply = eval_reply("redis.setresp(3) return {true, false, {big_number='1'}}");
-    assert_eq!(reply, RedisReply::List(vec![RedisReply::Integer(1), RedisReply::Nil, RedisReply::List(Vec::new())]));
+fn undone_batch_names_its_killed_script() {
+    let LogCommand::Write(mut batch) = eval_command("return 1", &["0"]) else { unreachable!("scripts are calls") };
+    batch.commands.push(batch.commands[0].clone());
+    let options = batch.batch_options_mut().unwrap();
+    (options.release, options.is_transaction) = (ReleaseVersion::PREVIOUS, true);
+    let killed = LogCommand::Write(batch.with_script_time(ScriptTimeLimit::AfterTrial(vec![(1, KILLED)].into())));
+    let entry =
+        TimestampedLogCommands { stamp: LogTime(2_000), expired_max: 0, eviction: None, commands: vec![killed] };
+    let outcome = state_with_all_slots().expand_scripts_into_writes(entry, &mut run_script).script_replies.remove(0);
+    assert_eq!(outcome.unwrap().write_result(), Some(&WriteResult::Undone(limit::killed_at(1))));
 }
 
 #[test]

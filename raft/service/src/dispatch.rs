@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use steadfast_cluster::membership::changes::check_release;
 use steadfast_cluster::membership::maps::FETCH_MAP;
 use steadfast_cluster::membership::reshards::split_point::{SLOT_SAMPLES, SPLIT_POINT};
-use steadfast_cluster::membership::upgrade::{PIN_RELEASE, check_release};
+use steadfast_cluster::membership::upgrade::PIN_RELEASE;
 use steadfast_codec::types::GroupId;
 use steadfast_io::transport::bootstrap::{
     CACHE_MEMORY_LIMIT, CLAIM, FREE_DISK_SPACE, INIT_META_SHARD, IS_ABANDONED, JOIN, MEMORY_LIMIT, UNCLAIM,

@@ -123,24 +123,22 @@ impl RequestRouter {
         })
     }
 
-    /// Waits until this node has a cluster map that has recorded a supported release. The router does that for each
-    /// request, but whoever divides a request by the map must do it first.
-    pub async fn wait_for_supported_release(&self, deadline: Instant) -> Result<(), RequestError> {
-        if self.ctx.with_cluster_map(ClusterMap::has_supported_release) {
-            return Ok(());
-        }
-        let (mut tables, started) = (self.ctx.watch_routing_table(), Instant::now());
-        let reached = tables.wait_for(|table| table.cluster_map().has_supported_release());
-        if timeout_at(deadline, reached).await.is_ok_and(|reached| reached.is_ok()) {
-            return Ok(());
-        }
-        Err(RequestError::NotApplied(if self.ctx.release_conflict().is_some() {
-            RequestRefusal::OldRelease
-        } else if self.ctx.routing_table().has_cluster_map() {
-            RequestRefusal::NoLeader { shard: ShardId::META, waited_ms: elapsed_ms(started) }
-        } else {
-            self.replicas.no_map_refusal()
-        }))
+    /// Waits until this node has a cluster map that has recorded a supported release.
+    pub fn wait_for_supported_release(&self, deadline: Instant) -> BoxFuture<'_, Result<(), RequestError>> {
+        Box::pin(async move {
+            let (mut tables, started) = (self.ctx.watch_routing_table(), Instant::now());
+            let reached = tables.wait_for(|table| table.cluster_map().has_supported_release());
+            if timeout_at(deadline, reached).await.is_ok_and(|reached| reached.is_ok()) {
+                return Ok(());
+            }
+            Err(RequestError::NotApplied(if self.ctx.release_conflict().is_some() {
+                RequestRefusal::OldRelease
+            } else if self.ctx.routing_table().has_cluster_map() {
+                RequestRefusal::NoLeader { shard: ShardId::META, waited_ms: elapsed_ms(started) }
+            } else {
+                self.replicas.no_map_refusal()
+            }))
+        })
     }
 }
 

@@ -83,7 +83,7 @@ impl RequestRouter {
                 if self.replicas.get(ShardId::META).is_none() {
                     return Err(RequestError::NotApplied(self.replicas.no_map_refusal()));
                 }
-                Box::pin(self.wait_for_supported_release(deadline)).await?;
+                self.wait_for_supported_release(deadline).await?;
                 continue;
             }
             if target.table.has_resharded() && is_misplaced(request, &target.table) {

@@ -339,23 +339,16 @@ async fn snapshot_request_names_the_shard_in_the_path() {
 #[tokio::test]
 async fn long_snapshot_is_requested_once_and_then_awaited() {
     let unfinished = problem_response("504 Gateway Timeout", "snapshot-unfinished", "unknown");
-    let (done, of_older_node) = (
-        json_response(r#"{"shard":3,"node":1,"index":70}"#),
-        problem_response("405 Method Not Allowed", "method-not-allowed", "not_applied"),
-    );
-    for (last, expected) in [(done, Ok(70)), (of_older_node, Err(true))] {
-        let (listener, polls) = (TcpListener::bind("127.0.0.1:0").await.expect("a free port"), AtomicUsize::new(0));
-        let respond = move |request: &str| {
-            let is_last =
-                request.starts_with("GET /v1/shards/3/snapshot ") && polls.fetch_add(1, Ordering::Relaxed) == 2;
-            (if is_last { last } else { unfinished }).to_owned()
-        };
-        let (node, shown) = (spawn_mock_node_on(listener, respond), std::cell::Cell::new(0));
-        let show = |_: &str| shown.set(shown.get() + 1);
-        let outcome = test_client(&[&node.endpoint]).snapshot_with_progress(3, show).await;
-        assert_eq!(outcome.map(|it| it.index).map_err(|error| error.has_code("snapshot-unfinished")), expected);
-        assert_eq!(shown.into_inner(), 3);
-    }
+    let done = json_response(r#"{"shard":3,"node":1,"index":70}"#);
+    let (listener, polls) = (TcpListener::bind("127.0.0.1:0").await.expect("a free port"), AtomicUsize::new(0));
+    let respond = move |request: &str| {
+        let is_last = request.starts_with("GET /v1/shards/3/snapshot ") && polls.fetch_add(1, Ordering::Relaxed) == 2;
+        (if is_last { done } else { unfinished }).to_owned()
+    };
+    let (node, shown) = (spawn_mock_node_on(listener, respond), std::cell::Cell::new(0));
+    let show = |_: &str| shown.set(shown.get() + 1);
+    let outcome = test_client(&[&node.endpoint]).snapshot_with_progress(3, show).await;
+    assert_eq!((outcome.expect("it ends").index, shown.into_inner()), (70, 3));
 }
 
 #[tokio::test]

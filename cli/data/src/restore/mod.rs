@@ -15,7 +15,7 @@ use steadfast_cli::output::backup::BackupOutput;
 use steadfast_client::Client;
 use steadfast_client::api::backup::{CheckRestoreRequest, RestoreTarget};
 use steadfast_client::api::problem::code;
-use steadfast_codec::types::LogTime;
+use steadfast_codec::types::{LogTime, ReleaseVersion};
 use steadfast_service::admin::restore::ClusterSettings;
 
 use self::archived::{ArchiveChoice, TimeArgument};
@@ -273,6 +273,7 @@ async fn ask_target(client: &Client, analysed: &mut AnalysedBackup) -> Result<Re
 pub(super) fn analyse(input: &mut impl Read, now: LogTime) -> io::Result<AnalysedBackup> {
     let mut reader = BackupReader::new(true);
     let mut footprint = Footprint::default();
+    footprint.release = ReleaseVersion::PREVIOUS;
     let mut needs = Default::default();
     while let Some(next) = reader.read_keys(input)? {
         for stored in &next.keys {

@@ -196,7 +196,7 @@ fn status_shows_notices_and_how_to_undo_them() {
     let operation = |id: u64, kind: &str, node: Option<u32>, state: &str, reason: Option<&str>| {
         let json = json!({
             "id": id, "kind": kind, "node": node, "by": "::1", "reason": reason, "begun_ms": 1,
-            "state": state, "changes_made": 1, "changes_left": 2, "bytes_left": 5 << 20,
+            "state": state, "changes_made": 1, "changes_left": 2, "bytes_left": 5 << 20, "bytes": 0, "warnings": [],
         });
         serde_json::from_value(json).expect("an operation")
     };

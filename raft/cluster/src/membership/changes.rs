@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use steadfast_codec::limits;
-use steadfast_codec::types::{MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
+use steadfast_codec::types::{MembershipOperationId, NodeId, ReleaseVersion, ShardId, SlotMapEpoch};
 use steadfast_io::transport::bootstrap::{CACHE_MEMORY_LIMIT, FREE_DISK_SPACE, MEMORY_LIMIT};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::hello::HandshakeInfo;
+use steadfast_io::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use steadfast_io::transport::{CLIENT_PORT_MESSAGE, RequestToNonMemberError};
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::node::context::RoutingTable;
@@ -31,7 +32,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::LocalMembershipReconciler;
 use super::progress::MembershipOperationProgress;
 use super::reshards::requests::{check_shard_exists, describe_earlier_reshard};
-use super::upgrade::check_release;
 use crate::placement::facts::PlacementFacts;
 use crate::placement::plan::{self, PlacementPlan};
 use crate::placement::policy;
@@ -609,4 +609,14 @@ fn why_cannot_join(
          it: steadfast node replace {} --with {peer}",
         node.0
     ))
+}
+
+/// Rejects a node whose release is too old to read the cluster's Raft logs.
+pub fn check_release(map: &ClusterMap, build: &str) -> Result<(), ConnectionRefusal> {
+    let needed = map.release();
+    if needed <= ReleaseVersion::parse(build).unwrap_or_default() {
+        return Ok(());
+    }
+    let text = format!("this cluster needs release {needed}, but that node runs {build}: upgrade it");
+    Err(ConnectionRefusal::new(ConnectionRefusalCode::Version, text))
 }

@@ -26,7 +26,6 @@ use steadfast_codec::{CollectMap, limits};
 use steadfast_io::transport::call::PeerCall;
 use steadfast_io::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use steadfast_io::transport::peer::PeerHandle;
-use steadfast_io::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use steadfast_raft::node::HELD_UPGRADE_SUFFIX;
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::ClusterMap;
@@ -180,14 +179,4 @@ impl LocalMembershipReconciler {
 /// Returns the lowest release that a node of `map` runs, if all of them are connected.
 fn lowest_release_of_all(map: &ClusterMap, running: &RunningReleases) -> Option<ReleaseVersion> {
     running.values().copied().min().filter(|_| running.len() == map.nodes().len())
-}
-
-/// Rejects a node whose release is too old to read the cluster's Raft logs.
-pub fn check_release(map: &ClusterMap, build: &str) -> Result<(), ConnectionRefusal> {
-    let needed = map.release();
-    if needed <= ReleaseVersion::parse(build).unwrap_or_default() {
-        return Ok(());
-    }
-    let text = format!("this cluster needs release {needed}, but that node runs {build}: upgrade it");
-    Err(ConnectionRefusal::new(ConnectionRefusalCode::Version, text))
 }

@@ -63,7 +63,7 @@ impl<'a> AdminHandle<'a> {
     /// Fixes the instant of a backup. The caller must be an administrator.
     pub fn begin_backup(self, kind: BackupKind, deadline: Instant) -> BoxFuture<'a, Result<BackupStream, BackupError>> {
         Box::pin(async move {
-            self.inner.router.wait_for_supported_release(deadline).await?;
+            self.node.wait_for_supported_release(deadline).await?;
             let (request, base) = match kind {
                 BackupKind::Plain => (BackupCutRequest::Backup, None),
                 BackupKind::Marked { previous, is_whole } => {

@@ -114,7 +114,7 @@ impl<'a> AdminHandle<'a> {
     /// Serves a replicator, who must be an administrator.
     pub fn follow(self, request: FollowRequest, deadline: Instant) -> BoxFuture<'a, Result<RedisReply, RestoreError>> {
         Box::pin(async move {
-            self.inner.router.wait_for_supported_release(deadline).await?;
+            self.node.wait_for_supported_release(deadline).await?;
             let settings = self.node.settings();
             match request {
                 FollowRequest::Begin => Box::pin(self.begin_following(deadline)).await?,

@@ -78,7 +78,7 @@ impl<'a> KeysHandle<'a> {
     ) -> BoxFuture<'a, Result<u64, DeletePrefixError>> {
         Box::pin(async move {
             let refuse = |refusal| DeletePrefixError::NotApplied(RequestError::NotApplied(refusal));
-            self.inner.router.wait_for_supported_release(deadline).await.map_err(DeletePrefixError::NotApplied)?;
+            self.node.wait_for_supported_release(deadline).await.map_err(DeletePrefixError::NotApplied)?;
             let delete = || async {
                 let destinations = self.destinations_for(&self.node.covered_slots()).map_err(refuse)?;
                 self.delete_prefix_in(destinations, db, prefix, deadline).await
@@ -191,7 +191,7 @@ impl<'a> KeysHandle<'a> {
         Box::pin(async move {
             dbs.iter().try_for_each(|db| self.authorize_all_keys(*db, &SWAPDB))?;
             let call = RedisCall::of(&SWAPDB, Database::ZERO, dbs.iter().map(|db| db.to_string().into()).collect());
-            self.inner.router.wait_for_supported_release(deadline).await?;
+            self.node.wait_for_supported_release(deadline).await?;
             let bytes_in = |shard: &Shard| shard.read_applied_state().state.keyspace().bytes_of(dbs);
             if !MemoryHeadroom(self.inner.ctx.io.memory)
                 .has_room_or_asks(self.node.local_data_shards().iter().map(bytes_in).sum())
@@ -212,7 +212,7 @@ impl<'a> KeysHandle<'a> {
     /// Counts the keys of a database.
     pub fn count_keys(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<u64, RequestError>> {
         Box::pin(async move {
-            self.inner.router.wait_for_supported_release(deadline).await?;
+            self.node.wait_for_supported_release(deadline).await?;
             self.authorize_all_keys(db, &DBSIZE)?;
             let count_all = || async {
                 let destinations =
@@ -252,7 +252,7 @@ impl<'a> KeysHandle<'a> {
 
     pub fn random_key(self, db: Database, deadline: Instant) -> BoxFuture<'a, Result<Option<Bytes>, RequestError>> {
         Box::pin(async move {
-            self.inner.router.wait_for_supported_release(deadline).await?;
+            self.node.wait_for_supported_release(deadline).await?;
             self.authorize_all_keys(db, &RANDOMKEY)?;
             retry_misplaced!(self.node, self.draw_key(db, deadline).await)
         })

@@ -31,7 +31,7 @@ impl<'a> KeysHandle<'a> {
             }
 
             // Reads get the same checks as writes, but bypass the log.
-            self.inner.router.wait_for_supported_release(deadline).await?;
+            self.node.wait_for_supported_release(deadline).await?;
             self.node.authorize(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
             let awaits = |flushed: &SlotSet| calls.iter().any(|call| call_awaits_flush(call, flushed));
             self.wait_for_due_flush_to_read(&awaits, consistency, deadline).await?;

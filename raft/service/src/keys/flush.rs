@@ -58,7 +58,7 @@ impl<'a> KeysHandle<'a> {
     pub fn scheduled_flush(self, deadline: Instant) -> BoxFuture<'a, Result<Option<LogTime>, RequestError>> {
         Box::pin(async move {
             let started = Instant::now();
-            self.inner.router.wait_for_supported_release(deadline).await?;
+            self.node.wait_for_supported_release(deadline).await?;
             if self.inner.router.wait_for_newest_map(deadline).await.is_err() {
                 let refusal = RequestRefusal::NoLeader { shard: ShardId::META, waited_ms: elapsed_ms(started) };
                 return Err(RequestError::NotApplied(refusal));

@@ -132,7 +132,7 @@ impl<'a> KeysHandle<'a> {
             if request.batch_options().is_some()
                 || request.is_transaction_across_slots() && self.node.cluster_id().is_some()
             {
-                self.inner.router.wait_for_supported_release(deadline).await?;
+                self.node.wait_for_supported_release(deadline).await?;
             }
             if self.node.modifiers.is_some() || request.modifiers.is_some() {
                 self.node.add_modifiers(request)?;

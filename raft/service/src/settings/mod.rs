@@ -188,7 +188,7 @@ impl<'a> SettingsHandle<'a> {
         command: MetaCommand,
         deadline: Instant,
     ) -> Result<bool, RequestError> {
-        self.inner.router.wait_for_supported_release(deadline).await?;
+        self.node.wait_for_supported_release(deadline).await?;
         let restore_attempt = self.node.modifiers.as_ref().and_then(|it| it.restore_attempt);
         let following = if restore_attempt.is_none() && command.is_setting() {
             Box::pin(self.cordon_open_to_settings(deadline)).await?

@@ -163,7 +163,6 @@ impl<'a> RedisArgParser<'a> {
     }
 
     /// Declares that the argument just parsed is new, so that the call is refused until all nodes have `feature`.
-    #[expect(dead_code, reason = "no option is new in this release")]
     pub(crate) fn require(&mut self, feature: Feature) {
         self.release = self.release.max(feature.release());
     }

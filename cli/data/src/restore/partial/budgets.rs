@@ -252,7 +252,7 @@ mod tests {
         fn send(&self, _request: Request) -> oneshot::Receiver<Response> {
             let stats = json!({
                 "policy": "allkeys-lru", "memory_bytes": 690, "memory_bytes_max": 700,
-                "keys": 1, "bytes": 690, "hits": 0, "misses": 0, "evicted": 0, "expired": 0,
+                "keys": 1, "bytes": 690, "hits": 0, "misses": 0, "evicted": 0, "expired": 0, "namespaces": {},
             });
             let (sender, response) = oneshot::channel();
             sender.send(http::Response::new(stats.to_string()).into()).unwrap();

@@ -90,12 +90,3 @@ fn successor_needs_the_disk_for_its_largest_replica() {
     let why = |mebibytes: u64| plan::why_new_disk_is_too_small(&cluster.map, &plan, &cluster.up, mebibytes << 20);
     assert!(why(767).is_some_and(|why| why.contains("needs 768")) && why(768).is_none(), "{:?}", why(767));
 }
-
-#[test]
-fn no_room_is_planned_that_a_leader_of_release_0_4_would_not_make() {
-    let mut cluster = PlacementTestCluster::new(6, 2);
-    assert!(cluster.apply_command(&MetaCommand::Release(ReleaseVersion::V0_4)));
-    cluster.up = filled(&[1; 6], 2, NODE_BYTES * 11 / 10).up;
-    cluster.run_until_stable();
-    assert!(plan_removal(&cluster, [6]).blocked[0].lacks_memory);
-}

@@ -24,7 +24,8 @@ async fn read_handshake_message(bytes: &[u8]) -> Result<HandshakeMessage, hello:
 }
 
 fn sample_hello() -> HandshakeMessage {
-    let info = TestTransportSpec { boots: vec![0xaa, 0xbb], ..TestTransportSpec::for_node(1) }.handshake_info();
+    let info = TestTransportSpec { boots: vec![0xaa, 0xbb], release: "0.1.0", ..TestTransportSpec::for_node(1) }
+        .handshake_info();
     HandshakeMessage::Hello(HandshakeHello { purpose: ConnectionPurpose::Snapshot, to: Some(NodeId(2)), info })
 }
 
@@ -114,8 +115,8 @@ fn request_kind_numbers_are_stable() {
     assert_eq!(
         tags,
         [
-            1, 2, 3, 4, 5, 6, 7, 8, 9, 16, 17, 18, 19, 32, 36, 37, 38, 39, 40, 41, 42, 50, 51, 43, 44, 45, 52, 53, 59,
-            60, 54, 55, 56, 70, 46, 47, 48, 33, 34, 35, 49, 57, 58, 61, 62, 63, 64, 65, 66, 67, 68, 69, 71
+            1, 2, 3, 4, 5, 6, 7, 8, 9, 16, 17, 18, 19, 32, 36, 37, 38, 39, 66, 41, 42, 50, 69, 43, 44, 45, 52, 53, 59,
+            60, 54, 55, 70, 46, 47, 48, 33, 34, 35, 49, 57, 58, 61, 62, 63, 64, 65, 67, 68, 71
         ]
     );
     for tag in 0..=u8::MAX {

@@ -39,10 +39,10 @@ async fn call_says_why_it_has_no_response_and_spares_older_releases() {
     const ECHO: PeerCall<RawBody, u16> = PeerCall::new(PeerRequestKind::Forward);
     with_seed(1, async {
         let [a, b] = start_node_pair(&SimNetwork::new(1)).await;
-        let (node, timeout, since) = (NodeId(2), Duration::from_millis(100), ReleaseVersion::V0_2);
+        let (node, timeout, since) = (NodeId(2), Duration::from_millis(100), ReleaseVersion { major: 9, minor: 0 });
         let call = |call, body: &'static str| a.transport.peer(node).unwrap().call(call, GROUP, &RawBody(body.into()));
         assert_eq!(call(ECHO, "ab").await, Ok(0x6162));
-        assert_eq!(call(ECHO, "cd").await, Err(PeerCallError::OldRelease { since }));
+        assert_eq!(call(ECHO.since(since), "cd").await, Err(PeerCallError::OldRelease { since }));
         assert_eq!(call(ECHO.timeout(timeout), "slow").await, Err(PeerCallError::TimedOut { node, timeout }));
         assert!(matches!(call(ECHO, "abc").await, Err(PeerCallError::Malformed { .. })));
         assert!(matches!(call(ECHO, "no").await, Err(PeerCallError::Unanswered(PeerResponseError::Refused(_)))));

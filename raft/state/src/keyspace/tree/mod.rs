@@ -26,22 +26,25 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::fmt;
 use std::hint::{black_box, select_unpredictable};
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::{fmt, slice};
 
 use smallvec::SmallVec;
 use steadfast_codec::types::ReleaseVersion;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::iter::KeyTreeIter;
 use super::deferred::DeferredWrites;
 use super::members::{FANOUT, insert_or_split, shrink_capacity};
 use super::order::TreeOrder;
 use super::stored::StoredKeyValue;
 use super::usage::StoredTotals;
 use crate::entry::eviction::EvictableKeyClass;
+
+mod iter;
 
 /// About as many cache misses as a core can have outstanding.
 const PREFETCH_WIDTH: usize = 16;
@@ -746,41 +749,6 @@ fn merge_if_small(children: &mut Vec<KeyTreeChild>, at: usize) {
     shrink_capacity(children);
 }
 
-pub struct KeyTreeIter<'a> {
-    /// What is left of the branches above the leaf.
-    path: Vec<slice::Iter<'a, KeyTreeChild>>,
-    leaf: slice::Iter<'a, StoredKeyValue>,
-}
-
-impl<'a> KeyTreeIter<'a> {
-    pub(crate) fn of(items: &'a [StoredKeyValue]) -> Self {
-        Self { path: Vec::new(), leaf: items.iter() }
-    }
-
-    fn descend(&mut self, node: &'a KeyTreeNode) {
-        match node {
-            KeyTreeNode::Leaf(leaf) => self.leaf = leaf.items.iter(),
-            KeyTreeNode::Branch(children) => self.path.push(children.iter()),
-        }
-    }
-}
-
-impl<'a> Iterator for KeyTreeIter<'a> {
-    type Item = &'a StoredKeyValue;
-
-    fn next(&mut self) -> Option<&'a StoredKeyValue> {
-        loop {
-            if let Some(item) = self.leaf.next() {
-                return Some(item);
-            }
-            match self.path.last_mut()?.next() {
-                Some(child) => self.descend(&child.node),
-                None => drop(self.path.pop()),
-            }
-        }
-    }
-}
-
 impl<O> Default for KeyTree<O> {
     fn default() -> Self {
         let root = Arc::new(KeyTreeNode::Leaf(KeyTreeLeaf::new(&[], Vec::new())));
@@ -799,11 +767,5 @@ impl<O: TreeOrder> Eq for KeyTree<O> {}
 impl<O: TreeOrder> fmt::Debug for KeyTree<O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()
-    }
-}
-
-impl fmt::Debug for KeyTreeIter<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Iter").finish_non_exhaustive()
     }
 }
