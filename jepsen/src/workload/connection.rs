@@ -16,6 +16,8 @@
 //! so an unanswered one is a `fail`. The table for the Redis protocol is in [`super::redis`],
 //! and that for memcached's in [`super::memcached`].
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use steadfast_client::api::problem::{Outcome, Problem};
 use steadfast_client::incr::Incr;
