@@ -113,7 +113,7 @@ impl WorkloadConnection {
             WritePrecondition::Unchanged(observed) => Condition::EtagIs(observed.etag),
         };
         let body = Bytes::from(format!("{value:0bytes$}"));
-        let stored = client.put(key.as_bytes(), body, ttl_ms.map(std::time::Duration::from_millis), &condition).await?;
+        let stored = client.put(key.as_bytes(), body, ttl_ms.map(Duration::from_millis), &condition).await?;
         let revision = Some(stored.revision);
         let payload =
             HistoryEventPayload { revision, ttl_ms: stored.expires_in_ms, ..payload_from_metadata(&stored.facts) };

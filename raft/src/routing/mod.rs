@@ -12,7 +12,6 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, SlotMapEpoch};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::MetaCommand;
-use steadfast_state::machine::meta::ClusterMap;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
