@@ -6,7 +6,6 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Value};
-use steadfast_state::commands;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::{LogCommandResult, WriteResult};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
@@ -120,13 +119,7 @@ fn a_swap_of_nothing_but_expired_keys_changes_nothing() {
 }
 
 #[test]
-fn databases_and_unusual_keys_need_release_0_3() {
-    let long = format!("GET {}", "k".repeat(1_025));
-    for call in [call_in(1, "GET k"), call_in(0, "GET _"), call_in(0, &long), call_in(0, "COPY a b DB 1")] {
-        assert!(commands::validate_call(&call, ReleaseVersion::V0_3).is_ok());
-        let refused = commands::validate_call(&call, ReleaseVersion::V0_2).unwrap_err().to_string();
-        assert!(refused.contains("needs release 0.3"), "{refused}");
-    }
+fn a_key_in_another_database_needs_the_snapshot_of_0_3() {
     // A put names no release, yet its snapshot must not look like one of 0.2.
     let mut state = state_filled_by(&[]);
     let (key, value) = (Key::new(db(1), "k".into()).unwrap(), Value::try_from(Bytes::new()).unwrap());

@@ -146,10 +146,11 @@ fn overlapping_direct_commits_answer_store_and_notify_as_one_shard_does() {
 
 #[test]
 fn a_transaction_revokes_the_miss_lease_of_a_key_that_it_would_have_updated_on_every_path() {
+    let release = ReleaseVersion::PREVIOUS;
     let value = || Value::try_from(Bytes::from("new")).expect("it is short");
     let put = |name| KeyCommand::Put { key: key(name), value: value(), ttl: None };
     let on = |name, predicate| Condition { key: key(name), predicate };
-    let is_revoked = |conditions: &[Condition], then: &[KeyCommand], otherwise: &[KeyCommand], release| {
+    let is_revoked = |conditions: &[Condition], then: &[KeyCommand], otherwise: &[KeyCommand]| {
         let lease = "MISSLEASE a 5000";
         let request = WriteRequest::transaction(conditions.to_vec(), then.to_vec(), otherwise.to_vec(), 1 << 20);
         let (mut one, mut several) = (one_shard(), Cluster { release, ..Cluster::new() });
@@ -162,7 +163,7 @@ fn a_transaction_revokes_the_miss_lease_of_a_key_that_it_would_have_updated_on_e
         log(&mut one, alone(setup));
         several.commit(setup);
 
-        let directly = Shares::of(&request, owner_of).filter(|_| release == ReleaseVersion::V0_6).and_then(|shares| {
+        let directly = Shares::of(&request, owner_of).and_then(|shares| {
             let mut trial = Cluster { shards: several.shards.clone(), sequence: several.sequence, ..Cluster::new() };
             let (result, decided) = trial.decide(&shares, id(1));
             for shard in SHARDS {
@@ -186,16 +187,15 @@ fn a_transaction_revokes_the_miss_lease_of_a_key_that_it_would_have_updated_on_e
         is_revoked
     };
     let (exists, stale) = (on("a", Predicate::Present), on("a", Predicate::RevisionIs(Revision(999))));
-    let (both, latest) = ([put("b"), put("a")], ReleaseVersion::V0_6);
-    let fails = |conditions: &[Condition], otherwise: &[KeyCommand]| is_revoked(conditions, &both, otherwise, latest);
+    let both = [put("b"), put("a")];
+    let fails = |conditions: &[Condition], otherwise: &[KeyCommand]| is_revoked(conditions, &both, otherwise);
     let only_exists = [exists.clone()];
     assert!(fails(&only_exists, &[]));
     assert!(fails(&only_exists, &[put("c")]));
     assert!(fails(&[on("a", Predicate::ValueIs(value()))], &[]));
     assert!(fails(&[on("b", Predicate::ValueIs(value())), exists.clone()], &[]));
     assert!(fails(&[exists.clone(), on("b", Predicate::ValueIs(value()))], &[]));
-    assert!(is_revoked(&[on("a", Predicate::Absent)], &[put("b")], &both, latest), "the branches are swapped");
-    assert!(!is_revoked(&only_exists, &both, &[], ReleaseVersion::V0_5));
+    assert!(is_revoked(&[on("a", Predicate::Absent)], &[put("b")], &both), "the branches are swapped");
     assert!(!fails(&only_exists, &[KeyCommand::Get(key("list"))]), "an aborted transaction has no effect");
     assert!(!fails(&[exists, stale], &[]), "it may be an earlier holder");
     assert!(!fails(&[on("c", Predicate::Present)], &[]), "it has not missed the key");

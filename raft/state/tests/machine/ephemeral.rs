@@ -8,7 +8,7 @@ use steadfast_state::entry::modifiers::{KeyOwner, RequestModifiers};
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
 use steadfast_state::entry::reply::{KeyCommandResult, LogCommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::entry::session::{SessionId, SessionOperation, SessionResult};
+use steadfast_state::entry::session::{EphemeralKey, SessionId, SessionOperation, SessionResult};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::keyspace::usage::StoredTotals;
 use steadfast_state::machine::StoredKeyValue;
@@ -246,11 +246,15 @@ fn keys_of_release_0_3_end_with_their_session_and_are_spared_once_it_is_pruned()
     for is_pruned in [false, true] {
         let mut cluster = Cluster { release: ReleaseVersion::V0_3, ..Cluster::new() };
         let session = cluster.open();
-        cluster.write_for(session, commands("MSET a 1 b 1 c 1"));
+        // That release noted the owner only in the table of sessions.
+        cluster.commit("MSET a 1 b 1 c 1");
+        let keys = cluster.stored().map(|it| EphemeralKey { key: it.to_key(), revision: it.revision() }).collect();
+        let attach = WriteRequest::session(SessionOperation::SetKeys { session, keys }.into());
+        cluster.log_everywhere(&[LogCommand::Write(attach)], None);
         cluster.commit("SET c 2");
         assert!(cluster.shards.values().all(|state| state.snapshot_chunks().next().is_some_and(|it| it[0] < 10)));
         assert!(cluster.stored().all(|stored| stored.owner().is_none()));
-        cluster.release = ReleaseVersion::V0_4;
+        cluster.release = ReleaseVersion::PREVIOUS;
         if is_pruned {
             cluster.coordinate(SessionOperation::PruneKeys(session));
             cluster.evict_all(EvictionPolicy::AllKeysRandom);

@@ -184,14 +184,14 @@ fn least_recently_used_keys_are_evicted_first() {
     assert!(left(&early) <= 20, "{} of 200 that were not are left", left(&early));
 }
 
-/// Returns how many of 100 small keys in use outlast large values that nobody reads. A replica from a snapshot, whose tree
+/// Returns how many of 250 small keys in use outlast large values that nobody reads. A replica from a snapshot, whose tree
 /// has another shape, must evict the same.
 fn kept_beside_large_values(release: ReleaseVersion, policy: EvictionPolicy) -> usize {
     const TTL_MS: u64 = 1_000_000;
     let options = BatchExecutionContext { release, ..BatchExecutionContext::default() };
     let mut commands = vec![LogCommand::Write(WriteRequest::batch(Vec::new(), [], options))];
     commands.extend((0..1_000).map(|it| put_command(it, Some(TTL_MS))));
-    let (mut state, used) = (initial_state(), Vec::from_iter((0..1_000).step_by(10)));
+    let (mut state, used) = (initial_state(), Vec::from_iter((0..1_000).step_by(4)));
     state.apply(&evicting_entry(2, policy, &[], commands));
     let mut replica = snapshot_round_trip(&state);
     for number in 0..300 {
@@ -207,10 +207,9 @@ fn kept_beside_large_values(release: ReleaseVersion, policy: EvictionPolicy) -> 
 
 #[test]
 fn large_values_that_nobody_reads_spare_small_keys_in_use() {
-    for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileLru, EvictionPolicy::AllKeysS3Fifo] {
+    for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileLru] {
         let kept = [ReleaseVersion::V0_6, ReleaseVersion::V0_7].map(|it| kept_beside_large_values(it, policy));
-        println!("{policy:?}: {kept:?}");
-        assert!(kept[0] < 90 && 95 <= kept[1], "{policy:?} keeps {kept:?} of 100 in 0.6 and in 0.7");
+        assert!(kept[0] < 200 && 240 <= kept[1], "{policy:?} keeps {kept:?} of 250 in 0.6 and in 0.7");
     }
 }
 

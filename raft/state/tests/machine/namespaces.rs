@@ -344,7 +344,8 @@ fn rotating_a_single_item_list_keeps_its_ttl() {
 fn a_refused_store_ends_its_script_and_deletes_nothing() {
     let mut state = initial_state();
     apply_command(&mut state, set_namespaces_command(1, [test_namespace("m", 100, EvictionPolicy::NoEviction)]));
-    state.apply(&log_entry(["SET m old", "GEOADD geo 1 1 somewhere"].map(redis_command).into()));
+    let place = format!("GEOADD geo 1 1 {}", "far".repeat(40));
+    state.apply(&log_entry(["SET m old", &place].map(redis_command).into()));
     let script =
         "EVAL redis.pcall('GEOSEARCHSTORE','m','geo','FROMLONLAT',1,1,'BYRADIUS',5,'km');redis.call('SET','ran',1) 0";
     state.expand_scripts_into_writes(log_entry(vec![redis_command(script)]), &mut steadfast_lua::run_script);

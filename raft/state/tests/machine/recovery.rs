@@ -82,8 +82,7 @@ fn calls_that_load_keys_keep_their_numbers_and_arguments() {
         (RedisCall::forget_clients(slot), 0xfe9, "33353630"),
     ] {
         assert_eq!((call.operation, Bytes::from(call.args.concat())), (operation, unhex(args)));
-        assert!(validate_call_within(&call, ReleaseVersion::V0_4, RequestLimits::LOWEST).is_err());
-        assert!(validate_call_within(&call, ReleaseVersion::V0_5, RequestLimits::LOWEST).is_ok());
+        assert!(validate_call_within(&call, ReleaseVersion::PREVIOUS, RequestLimits::LOWEST).is_ok());
     }
     for (call, operation, args) in [
         (RedisCall::revisions_of_key(&key), 0xfed, "6b"),
@@ -91,7 +90,6 @@ fn calls_that_load_keys_keep_their_numbers_and_arguments() {
         (RedisCall::set_note(slot, "v".into()), 0xfef, "33353630 76"),
     ] {
         assert_eq!((call.operation, Bytes::from(call.args.concat())), (operation, unhex(args)));
-        assert!(validate_call_within(&call, ReleaseVersion::V0_5, RequestLimits::LOWEST).is_err());
     }
 }
 
