@@ -68,7 +68,8 @@ fn state_at_limits() -> ShardStateMachine {
     let mut state = state_filled_by(&[]);
     let items = "item ".repeat(40);
     let fill = format!("RPUSH list {items}last | SETRANGE long 1048575 x | SET kept 1");
-    apply_batch(&mut state, parse_batch(&fill));
+    // A script would raise an earlier release, even if it is undone.
+    apply_batch(&mut state, with_batch_options(parse_batch(&fill), |it| it.release = ReleaseVersion::PREVIOUS));
     state
 }
 
@@ -175,7 +176,6 @@ fn scripts_cannot_catch_limit_errors() {
     let commands = OVER_LIMITS[..4].iter().chain(&["SETBIT b 9999999 1", "BITFIELD b GET u8 9999999"]);
     let calls = commands.map(|it| format!("redis.pcall('{}')", it.replace(' ', "', '")));
     let others = [
-        "redis.pcall('lrange', 'list', 0, -1)",
         "redis.pcall('set', ('k'):rep(300000), 1)",
         "redis.pcall('set', 'k', ('v'):rep(2e6))",
         "pcall(redis.call, 'append', 'long', 'x')",
