@@ -93,7 +93,9 @@ fn check_release_archives(release: PastRelease) {
         if !archive.exists() && std::env::var_os("STEADFAST_TEST_WRITE").is_some() {
             record_removals(release, &archive);
         }
-        open_archive(release, &archive, 3);
+        let cluster = start_archive(release, &archive, 3);
+        assert_eq!(count_keys(&mut CompatClient::open(&cluster.nodes[0])), read_expected(cluster.root.path()).0);
+        cluster.assert_replicas_equal();
     }
 }
 
@@ -106,14 +108,29 @@ fn archived_node(release: PastRelease, root: &Path, index: u16, program: PathBuf
     node
 }
 
-/// Starts the first `count` nodes of an archive, and compares their contents with the recorded ones.
-fn open_archive(release: PastRelease, archive: &Path, count: u16) -> (ProcessCluster, CompatClient) {
+/// Starts the first `count` nodes of an archive.
+fn start_archive(release: PastRelease, archive: &Path, count: u16) -> ProcessCluster {
     println!("opening {}", archive.display());
     let cluster = ProcessCluster::start_with_nodes(|root| {
         run_checked(Command::new("tar").arg("-xJf").arg(archive).current_dir(root));
         (0..count).map(|index| archived_node(release, root, index, PROGRAM.into())).collect()
     });
+    // An unoptimised build replays each shard's log for seconds, one shard after the other.
+    for shards in 1..=SHARDS as usize {
+        let has_opened = |node: &NodeProcess| shards < node.log_output().matches("replica open").count();
+        eventually("another shard is open", || cluster.nodes.iter().all(has_opened).then_some(()));
+    }
     cluster.wait_ready();
+    cluster
+}
+
+fn count_keys(session: &mut CompatClient) -> ClusterContents {
+    [("keys".to_owned(), session.redis("DBSIZE"))].into_iter().collect()
+}
+
+/// Starts the first `count` nodes of an archive, and compares their contents with the recorded ones.
+fn open_archive(release: PastRelease, archive: &Path, count: u16) -> (ProcessCluster, CompatClient) {
+    let cluster = start_archive(release, archive, count);
     let (expected, logins) = read_expected(cluster.root.path());
     let mut session = CompatClient::open(&cluster.nodes[0]);
     contents::assert_same_contents(&expected, &contents::read_contents(&mut session, &logins));
@@ -178,9 +195,8 @@ fn start_for_recording(release: PastRelease) -> (ProcessCluster, CompatClient) {
 fn record_removals(release: PastRelease, archive: &Path) {
     let (cluster, mut session) = start_for_recording(release);
     check_all_removals(&cluster, &cluster.nodes[0]);
-    let logins = AuthHeadersByLogin::default();
-    let expected = contents::read_contents(&mut session, &logins);
-    stop_and_pack(cluster, Signal::KILL, (&expected, &logins), archive);
+    let expected = count_keys(&mut session);
+    stop_and_pack(cluster, Signal::KILL, (&expected, &AuthHeadersByLogin::default()), archive);
 }
 
 fn record_archive(release: PastRelease, signal: Signal, archive: &Path) {

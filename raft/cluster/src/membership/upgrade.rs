@@ -19,6 +19,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion, ShardId};
@@ -30,13 +31,16 @@ use steadfast_raft::node::HELD_UPGRADE_SUFFIX;
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::disk::is_disk_full_or_out_of_fds;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::LocalMembershipReconciler;
 use super::changes::MembershipChangeError;
 
 pub const PIN_RELEASE: PeerCall<ReleaseVersion, ()> =
     PeerCall::new(PeerRequestKind::PinRelease).timeout(limits::BOOTSTRAP_TIMEOUT);
+
+/// How often a node that waits for a supported release looks for a reason to log.
+const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node and the members that are connected to it, each with the release that it runs.
 type RunningReleases = BTreeMap<NodeId, ReleaseVersion>;
@@ -154,9 +158,17 @@ impl LocalMembershipReconciler {
 
     /// Waits until [`Self::has_left_old_release`]. A node that was away when the others left it pins the release now.
     pub(super) async fn leave_old_release(&self) {
-        let mut tables = self.ctx.watch_routing_table();
-        let supported = tables.wait_for(|table| table.cluster_map().has_supported_release());
-        supported.await.expect("the node keeps the sending end");
+        let (mut tables, mut logged) = (self.ctx.watch_routing_table(), None);
+        while timeout(CONFLICT_CHECK_INTERVAL, tables.wait_for(|it| it.cluster_map().has_supported_release()))
+            .await
+            .is_err()
+        {
+            let conflict = self.ctx.release_conflict();
+            if let Some(why) = conflict.as_ref().filter(|_| conflict != logged) {
+                tracing::warn!("this node does not serve: {why}");
+            }
+            logged = conflict;
+        }
         while !self.has_left_old_release()
             && let Err(error) = self.pin_release(ReleaseVersion::PREVIOUS).await
         {
