@@ -304,6 +304,7 @@ const PROVOCATIONS: &[Provocation] = &[
         |it| {
             let job = json!({
                 "id": 7, "kind": "stream", "place": "/b", "protects_until_ms": NOW_MS, "lag_ms": 0, "runs_ms": [], "overdue": true,
+                "archived": false,
             });
             it.status.warnings.extend(JobsView { jobs: vec![from_value(job).unwrap()] }.warning());
         },
