@@ -179,6 +179,14 @@ rules! {
         /// A cordon for following keeps out changes of settings. Before, only that of a restore did.
         FollowingGuardsSettings,
     ],
+    V0_7: [
+        /// An `XCLAIM` or `XAUTOCLAIM` that gets nothing creates its consumer. Before, only one that got an entry did.
+        EmptyClaimCreatesConsumer,
+        /// `OBJECT ENCODING` calls a small list or set a `listpack`. Before, it had the names of Redis 7.0.
+        SmallListsAndSetsArePacked,
+        /// Eviction by use places half of each sample by bytes. Before, it rarely met a few large keys among many small.
+        EvictionSamplesByBytes,
+    ],
 }
 
 impl Rule {

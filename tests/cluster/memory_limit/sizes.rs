@@ -14,6 +14,8 @@ const BATCH_BYTES: u64 = 512 << 10;
 const BATCH_KEYS_MAX: u64 = 1_000;
 /// One in so many of the keys of the earlier size is read, again and again.
 const USED_DIVISOR: usize = 10;
+/// So many in a hundred of those must stay. Eviction goes by samples, so it may take a few.
+const KEPT_PERCENT_MIN: usize = 90;
 /// What a key takes besides its value.
 const KEY_BYTES: u64 = 120;
 
@@ -40,11 +42,22 @@ pub(super) fn store(redis: SocketAddr, prefix: &str, numbers: Range<u64>, bytes:
     });
 }
 
+/// Uses these keys, and returns those that exist.
+fn touch_existing(client: &mut RedisTextClient, keys: &[String]) -> Vec<String> {
+    let mut existing = Vec::new();
+    for batch in keys.chunks(500) {
+        client.send(&batch.iter().map(|key| encode_command(&["TOUCH", key])).collect::<Vec<_>>().concat());
+        existing.extend(batch.iter().filter(|_| client.read_reply() == "1").cloned());
+    }
+    existing
+}
+
 fn check_changing_sizes(limit_mib: u64) {
     const TURNS: u64 = 8;
     let limited = LimitedCluster::start(limit_mib, 1, "allkeys-lru");
     let (redis, nodes) = (limited.ports.redis, &limited.cluster.nodes);
     let (mut reader, mut used) = (RedisTextClient::connect(redis.port()), Vec::<String>::new());
+    let mut losses = Vec::new();
     for (phase, bytes) in [100, 3_000, 100_000, 2_000, 100].into_iter().enumerate() {
         let (prefix, count) = (phase.to_string(), (limit_mib << 20) * 3 / 4 / (bytes + KEY_BYTES));
         for turn in 0..TURNS {
@@ -54,9 +67,7 @@ fn check_changing_sizes(limit_mib: u64) {
                 }
             });
         }
-        let count_kept = |keys: &[String]| reader.run_command(&format!("EXISTS {}", keys.join(" "))).parse::<usize>();
-        // See exceptions.toml: keys-kept-through-changing-sizes.
-        let kept: usize = used.chunks(500).map(count_kept).map(|count| count.expect("it is a number")).sum();
+        let kept = touch_existing(&mut reader, &used).len();
         let peaks_mib: Vec<_> = nodes.iter().map(|node| node.memory_bytes("VmHWM") >> 20).collect();
         let data_mib = nodes[0].metric("steadfast_memory_bytes{part=\"data\"}") >> 20;
         println!(
@@ -66,8 +77,15 @@ fn check_changing_sizes(limit_mib: u64) {
             limited.cgroups.len()
         );
         assert!(peaks_mib.iter().all(|peak| *peak < limit_mib), "{peaks_mib:?}");
-        used = (0..count).step_by(USED_DIVISOR).map(|number| key_name(&prefix, number)).collect();
+        if 100 * kept < KEPT_PERCENT_MIN * used.len() {
+            losses.push(format!("{kept} of {} beside values of {bytes} bytes", used.len()));
+        }
+        // The cache is smaller than what was stored, so the older of these are gone already.
+        let chosen: Vec<_> = (0..count).step_by(USED_DIVISOR).map(|number| key_name(&prefix, number)).collect();
+        used = touch_existing(&mut reader, &chosen);
+        assert!(chosen.len() < 4 * used.len(), "only {} of {} new keys are there", used.len(), chosen.len());
     }
+    assert!(losses.is_empty(), "too few keys in use were kept: {losses:?}");
     assert!(0 < nodes[0].metric("steadfast_shard_snapshots_taken_total{shard=\"1\"}"), "the data has had snapshots");
 }
 

@@ -13,6 +13,9 @@
 //! state, so replicas choose the same keys. It picks by rank, which does not depend on the tree's shape: a replica
 //! restored from a snapshot has a different one.
 //!
+//! Where the order is one of use, half of a sample is placed by bytes. By rank alone, a sample would rarely meet a few large
+//! keys that fill the cache, and would evict small keys in use. By bytes alone, it would overlook the small ones.
+//!
 //! An entry never evicts what it wrote itself, nor a locked or an ephemeral key.
 //!
 //! Namespaces over their quota evict first, each among its own keys. Where namespaces or ephemeral keys narrow the
@@ -29,6 +32,7 @@ use super::{AppliedKeyChanges, Keyspace};
 use crate::context::SeededRng;
 use crate::entry::eviction::{EvictableKeyClass, EvictionAlgorithm, EvictionPolicy, EvictionRequest};
 use crate::keyspace::stored::StoredKeyValue;
+use crate::rules::Rule;
 
 const SAMPLE_POSITIONS: usize = 8;
 const KEYS_PER_POSITION: usize = 8;
@@ -155,6 +159,14 @@ impl Keyspace {
             || self.totals.has_ephemeral_keys_in(goal.policy.scope())
     }
 
+    fn samples_by_bytes(&self, goal: &EvictionTarget) -> bool {
+        goal.policy.needs_access_stats() && self.follows(Rule::EvictionSamplesByBytes)
+    }
+
+    fn samples_in_ranges(&self, goal: &EvictionTarget) -> bool {
+        self.is_choice_narrowed(goal) || self.samples_by_bytes(goal)
+    }
+
     /// Whether a key is not locked by a cross-shard commit, and was last written when the shard had the revision
     /// `before` or earlier.
     fn is_settled(&self, stored: &StoredKeyValue, before: Revision) -> bool {
@@ -254,7 +266,7 @@ impl Keyspace {
 
     /// Returns a sample of the keys that existed `before`, best victims first.
     fn sample_victims(&self, goal: &EvictionTarget, before: Revision, rng: &mut SeededRng) -> Vec<StoredKeyValue> {
-        let (seed, is_narrowed) = (rng.next_u64(), self.is_choice_narrowed(goal));
+        let (seed, is_narrowed) = (rng.next_u64(), self.samples_in_ranges(goal));
         let sample = self.sample_for_target(goal, rng);
         let older = sample.into_iter().filter(|stored| self.is_settled(stored, before));
         let mut drawn: Vec<_> = older.map(|stored| (self.eviction_rank(goal, stored, seed), stored)).collect();
@@ -271,8 +283,8 @@ impl Keyspace {
     }
 
     fn sample_for_target(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
-        if self.is_choice_narrowed(goal) {
-            self.sample_narrowed(goal, rng)
+        if self.samples_in_ranges(goal) {
+            self.sample_ranges(goal, rng)
         } else {
             self.sample_by_policy(goal.policy, rng)
         }
@@ -301,11 +313,11 @@ impl Keyspace {
         sample
     }
 
-    /// Returns a sample of evictable keys, for when namespaces or ephemeral keys rule out some of the shard's keys.
-    fn sample_narrowed(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
+    /// Returns a sample of the ranges of evictable keys. Namespaces or ephemeral keys may rule out some of the shard's keys.
+    fn sample_ranges(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
         let segments = if self.namespaces.is_empty() {
             let scope = goal.policy.scope();
-            vec![EvictableKeyRange { scope, start: 0, usage: self.totals().in_scope(scope) }]
+            vec![EvictableKeyRange { scope, start: 0, start_byte: 0, usage: self.totals().in_scope(scope) }]
         } else {
             self.namespaces.eviction_candidates(goal.policy, goal.namespace)
         };
@@ -314,8 +326,9 @@ impl Keyspace {
             return Vec::new();
         }
         let mut sample = Vec::with_capacity(SAMPLE_POSITIONS * KEYS_PER_POSITION);
-        for _ in 0..SAMPLE_POSITIONS {
-            let mut place = rng.next_below(keys);
+        for position in 0..SAMPLE_POSITIONS {
+            let is_by_bytes = position % 2 == 1 && self.samples_by_bytes(goal);
+            let mut place = if is_by_bytes { self.draw_place_by_bytes(&segments, rng) } else { rng.next_below(keys) };
             for segment in &segments {
                 if place < segment.usage.keys {
                     let next = self.stored.iter_from_nth(Some(segment.scope), segment.start + place);
@@ -327,6 +340,21 @@ impl Keyspace {
             }
         }
         sample
+    }
+
+    /// Returns the index of a key among all of `ranges`, which have some. A key's chance is its share of their bytes.
+    fn draw_place_by_bytes(&self, ranges: &[EvictableKeyRange], rng: &mut SeededRng) -> usize {
+        let mut byte = rng.next_u64() % ranges.iter().map(|it| it.usage.bytes).sum::<u64>();
+        let mut place = 0;
+        for range in ranges {
+            if byte < range.usage.bytes {
+                return place + self.stored.index_at_byte(range.scope, range.start_byte + byte, self.release)
+                    - range.start;
+            }
+            byte -= range.usage.bytes;
+            place += range.usage.keys;
+        }
+        unreachable!("the byte is in one of the ranges")
     }
 
     /// Returns a key's eviction rank: the lowest is evicted first.

@@ -49,8 +49,9 @@ pub struct NamespaceEvictionState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EvictableKeyRange {
     pub(super) scope: EvictableKeyClass,
-    /// How many keys of that scope come before the segment.
+    /// How many keys of that scope come before the segment, and their bytes.
     pub(super) start: usize,
+    pub(super) start_byte: u64,
     pub(super) usage: KeyTotals,
 }
 
@@ -191,6 +192,7 @@ impl ShardNamespaces {
                 found.push(EvictableKeyRange {
                     scope,
                     start: before.in_scope(scope).keys,
+                    start_byte: before.in_scope(scope).bytes,
                     usage: usage.in_scope(scope),
                 });
             }

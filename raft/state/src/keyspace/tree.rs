@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::{fmt, slice};
 
 use smallvec::SmallVec;
+use steadfast_codec::types::ReleaseVersion;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::deferred::DeferredWrites;
@@ -328,6 +329,39 @@ impl<O: TreeOrder> KeyTree<O> {
                 }
             }
         }
+    }
+
+    /// Returns the index, among the items in `scope`, of the one that has this byte of all their charges under `release`.
+    /// It depends only on what is stored.
+    pub(crate) fn index_at_byte(&self, scope: EvictableKeyClass, mut byte: u64, release: ReleaseVersion) -> usize {
+        let mut index = 0;
+        let mut skip_if_before = |totals: StoredTotals| {
+            let totals = totals.under(release).in_scope(scope);
+            let is_before = totals.bytes <= byte;
+            if is_before {
+                byte -= totals.bytes;
+                index += totals.keys;
+            }
+            is_before
+        };
+        let mut node = self.root();
+        loop {
+            match &**node {
+                KeyTreeNode::Branch(children) => match children.iter().find(|child| !skip_if_before(child.usage)) {
+                    Some(child) => node = &child.node,
+                    None => break,
+                },
+                KeyTreeNode::Leaf(leaf) => {
+                    for item in &leaf.items {
+                        if !skip_if_before(StoredTotals::for_key(item)) {
+                            break;
+                        }
+                    }
+                    break;
+                }
+            }
+        }
+        index
     }
 
     /// Inserts `stored`, and returns the item that it replaces.

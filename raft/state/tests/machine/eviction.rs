@@ -184,6 +184,35 @@ fn least_recently_used_keys_are_evicted_first() {
     assert!(left(&early) <= 20, "{} of 200 that were not are left", left(&early));
 }
 
+/// Returns how many of 250 small keys in use outlast large values that nobody reads. A replica from a snapshot, whose tree
+/// has another shape, must evict the same.
+fn kept_beside_large_values(release: ReleaseVersion, policy: EvictionPolicy) -> usize {
+    const TTL_MS: u64 = 1_000_000;
+    let options = BatchExecutionContext { release, ..BatchExecutionContext::default() };
+    let mut commands = vec![LogCommand::Write(WriteRequest::batch(Vec::new(), [], options))];
+    commands.extend((0..1_000).map(|it| put_command(it, Some(TTL_MS))));
+    let (mut state, used) = (initial_state(), Vec::from_iter((0..1_000).step_by(4)));
+    state.apply(&evicting_entry(2, policy, &[], commands));
+    let mut replica = snapshot_round_trip(&state);
+    for number in 0..300 {
+        let (key, value) = (test_key(&format!("page {number}")), test_value(&"v".repeat(10_000)));
+        let put = LogCommand::Write(KeyCommand::Put { key, value, ttl: Some(TtlMs(TTL_MS)) }.into());
+        let entry = evicting_entry(3, policy, &used, vec![put]);
+        state.apply(&entry);
+        replica.apply(&entry);
+    }
+    assert!(state.snapshot_chunks().eq(replica.snapshot_chunks()), "{policy:?} in {release:?}");
+    used.iter().filter(|number| has_key(&state, **number)).count()
+}
+
+#[test]
+fn large_values_that_nobody_reads_spare_small_keys_in_use() {
+    for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileLru] {
+        let kept = [ReleaseVersion::V0_6, ReleaseVersion::V0_7].map(|it| kept_beside_large_values(it, policy));
+        assert!(kept[0] < 200 && 240 <= kept[1], "{policy:?} keeps {kept:?} of 250 in 0.6 and in 0.7");
+    }
+}
+
 #[test]
 fn volatile_policies_evict_only_keys_with_a_ttl() {
     let volatile = |policy: &EvictionPolicy| policy.order().is_some() && !policy.evicts_all_keys();

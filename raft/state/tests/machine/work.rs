@@ -60,6 +60,38 @@ fn limit_ends_the_work_early_and_older_entries_keep_their_results() {
 }
 
 #[test]
+fn small_lists_and_sets_are_called_packed_as_in_redis_8() {
+    for (release, small) in
+        [(ReleaseVersion::V0_6, ["quicklist", "hashtable"]), (ReleaseVersion::V0_7, ["listpack"; 2])]
+    {
+        let mut state = state_filled_by(&[]);
+        let mut encodings_after = |list_item: &str, member: &str| {
+            run(&mut state, release, &format!("RPUSH l {list_item}"));
+            run(&mut state, release, &format!("SADD s {member}"));
+            ["l", "s"].map(|key| run(&mut state, release, &format!("OBJECT ENCODING {key}")))
+        };
+        let replies = |names: [&'static str; 2]| names.map(|name| RedisReply::Bytes(name.into()));
+        assert_eq!(encodings_after(&"x".repeat(8_000), &"x".repeat(64)), replies(small));
+        assert_eq!(encodings_after(&"x".repeat(200), &"x".repeat(65)), replies(["quicklist", "hashtable"]));
+    }
+}
+
+#[test]
+fn a_claim_that_gets_nothing_creates_its_consumer_unless_it_fails() {
+    for (release, is_created) in [(ReleaseVersion::V0_6, false), (ReleaseVersion::V0_7, true)] {
+        for claim in ["XCLAIM s g c 0 1", "XAUTOCLAIM s g c 0 0"] {
+            let mut state = state_filled_by(&[]);
+            assert!(run(&mut state, release, claim).failure().is_some());
+            assert_eq!(run(&mut state, release, "EXISTS s"), RedisReply::Integer(0));
+            run(&mut state, release, "XGROUP CREATE s g $ MKSTREAM");
+            assert!(run(&mut state, release, claim).failure().is_none());
+            let created_now = run(&mut state, release, "XGROUP CREATECONSUMER s g c");
+            assert_eq!(created_now, RedisReply::Integer((!is_created).into()), "{claim} in {release:?}");
+        }
+    }
+}
+
+#[test]
 fn large_results_are_refused_before_they_are_built() {
     let (mut state, release) = (state_filled_by(&[]), ReleaseVersion::LATEST);
     run(&mut state, release, "SETRANGE {t}1 5000000 x");

@@ -8,7 +8,9 @@ use crate::entry::call::{LookupMode, RedisCall, RedisReply};
 use crate::keyspace::lookups::LookupKind;
 use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
+use crate::rules::Rule;
 use crate::values::collection::Collection;
+use crate::values::list::List;
 use crate::values::map::{FieldMap, FieldPair};
 
 /// Longest value that Redis embeds in its object header.
@@ -16,6 +18,9 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 /// Most items of a collection that Redis packs, and most bytes of each.
 const PACKED_ITEMS_MAX: usize = 128;
 const PACKED_BYTES_MAX: usize = 64;
+/// Most bytes of a list that Redis packs, and about how many it adds to each item.
+const PACKED_LIST_BYTES_MAX: usize = 8 << 10;
+const PACKED_ITEM_OVERHEAD_BYTES: usize = 2;
 
 pub(crate) const OBJECT: CommandSpec = CommandSpec {
     name: "OBJECT",
@@ -40,7 +45,7 @@ pub(crate) const OBJECT: CommandSpec = CommandSpec {
         }
         args.read(|view| {
             let Some(stored) = view.get(&key) else { return Ok(RedisReply::Nil) };
-            Ok(RedisReply::Bytes(object_encoding(stored).into()))
+            Ok(RedisReply::Bytes(object_encoding(stored, view.follows(Rule::SmallListsAndSetsArePacked)).into()))
         })
     }),
 };
@@ -90,7 +95,15 @@ impl RedisCall {
     }
 }
 
-fn object_encoding(stored: &StoredKeyValue) -> &'static str {
+fn fits_one_listpack(list: &List) -> bool {
+    let mut bytes = 0;
+    list.iter().all(|item| {
+        bytes += item.len() + PACKED_ITEM_OVERHEAD_BYTES;
+        bytes <= PACKED_LIST_BYTES_MAX
+    })
+}
+
+fn object_encoding(stored: &StoredKeyValue, packs_lists_and_sets: bool) -> &'static str {
     let Some(collection) = stored.as_collection() else {
         let value = stored.as_string().map_or(&[][..], |string| string.value_bytes());
         return match value.len() {
@@ -104,6 +117,7 @@ fn object_encoding(stored: &StoredKeyValue) -> &'static str {
         (map.len() <= PACKED_ITEMS_MAX || collection.encoding().is_ordered) && map.iter().all(is_small)
     };
     match &*collection {
+        Collection::List(list) if packs_lists_and_sets && fits_one_listpack(list) => "listpack",
         Collection::List(_) => "quicklist",
         Collection::Hash(hash) if is_packed(hash.fields()) => {
             if hash.deadlines().is_some() {
@@ -115,7 +129,13 @@ fn object_encoding(stored: &StoredKeyValue) -> &'static str {
         Collection::Hash(_) => "hashtable",
         Collection::Set(set) => {
             let are_numbers = || set.iter().all(|it| parse_integer(it.name.bytes()).is_some());
-            if set.len() <= INTSET_MEMBERS_MAX && are_numbers() { "intset" } else { "hashtable" }
+            if set.len() <= INTSET_MEMBERS_MAX && are_numbers() {
+                "intset"
+            } else if packs_lists_and_sets && set.len() <= PACKED_ITEMS_MAX && set.iter().all(is_small) {
+                "listpack"
+            } else {
+                "hashtable"
+            }
         }
         Collection::SortedSet(set) if is_packed(set.by_name()) => "listpack",
         Collection::SortedSet(_) => "skiplist",

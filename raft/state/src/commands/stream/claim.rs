@@ -316,7 +316,16 @@ fn update_for_consumer(
 ) -> Result<RedisReply, Failure> {
     let (stream, group) = require_group(edit.read_typed::<Stream>(key)?, key, group_name)?;
     let was_missing = stream.consumer(group, consumer).is_none();
-    let reply = edit.update_collection(key, claim)?;
+    // The replica of a Redis does not learn of such a consumer either.
+    let is_created = was_missing && edit.follows(Rule::EmptyClaimCreatesConsumer) && !edit.is_replaying_source();
+    let (now, release) = (edit.now(), edit.release());
+    let reply = edit.update_collection(key, |stream: &mut Stream| {
+        let reply = claim(stream)?;
+        if is_created && stream.consumer(group, consumer).is_none() {
+            stream.touch_consumer_without_delivery(group, consumer, now, release);
+        }
+        Ok::<_, Failure>(reply)
+    })?;
     if was_missing && edit.get_typed::<Stream>(key)?.is_some_and(|it| it.consumer(group, consumer).is_some()) {
         edit.announce_as("xgroup-createconsumer");
     }
