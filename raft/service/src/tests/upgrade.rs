@@ -30,7 +30,7 @@ async fn disks_of_old_cluster(hosts: Vec<SimHost>) -> Vec<SimDisk> {
 /// The identity ends with its release's minor number and a checksum.
 fn lower_required_release(disk: &SimDisk) {
     let file = disk.open(Path::new("/data/identity")).expect("it was claimed");
-    let mut bytes = vec![0; file.len_bytes().expect("it is open") as usize - 6];
+    let mut bytes = vec![0; usize::try_from(file.len_bytes().expect("it is open")).expect("it is short") - 6];
     assert_eq!(file.read_at(&mut bytes, 0).expect("it is open"), bytes.len());
     bytes.extend(ReleaseVersion::V0_5.minor.to_be_bytes());
     bytes.extend(crc32fast::hash(&bytes).to_be_bytes());
