@@ -15,7 +15,7 @@
 //! 1. An operation's position in the list is its permanent number: logs store it.
 //! 2. An entry has the same results in every later release: replicas of two releases apply the same entries. So a new
 //!    operation is listed with its feature, a new option says so with [`RedisArgParser::require`], and a changed limit
-//!    or behaviour depends on a [`Rule`](crate::rules::Rule).
+//!    or behaviour depends on a [`Rule`].
 //! 3. An operation that fails has changed nothing.
 
 use std::sync::LazyLock;
