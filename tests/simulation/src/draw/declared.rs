@@ -13,11 +13,10 @@ use crate::script::{CLUSTER, SETTINGS, Script};
 const SEEDS_MAX: u64 = 1_500;
 // See exceptions.toml: settings-never-drawn.
 /// What is never drawn, by its beginning.
-const EXEMPT: [&str; 27] = [
+const EXEMPT: [&str; 26] = [
     // The audit sends these when it restores a backup.
     "route POST /v1/restore/check",
     "route POST /v1/restore/finish",
-    "parameter restore",
     // Only the command `restore` sends this.
     "route POST /v1/restore/sizes",
     // These need a real machine. Outer fences come from nested processes of `steadfast lock`.
