@@ -15,6 +15,11 @@ use crate::test_seed;
 
 const TURN: Duration = Duration::from_millis(500);
 const WAIT_MAX: Duration = Duration::from_secs(1);
+// See exceptions.toml: rate-beside-costly-clients.
+/// The share of their rate that small writes keep beside any client.
+const SHARE_MIN: f64 = 0.1;
+/// A lower share is measured again, up to so many times in all: a turn is short, and may meet a stall of the machine.
+const TURNS_MAX: usize = 3;
 
 /// Repeats `costly` for a turn. Returns the rate of small writes meanwhile, and their longest wait.
 fn measure_beside(ports: Ports, mut costly: impl FnMut() + Send) -> (f64, Duration) {
@@ -36,18 +41,42 @@ fn measure_beside(ports: Ports, mut costly: impl FnMut() + Send) -> (f64, Durati
     (waits.len() as f64 / began.elapsed().as_secs_f64(), waits.into_iter().max().unwrap_or_default())
 }
 
-/// Returns, for each client, the share of their rate that small writes keep, and their longest wait.
-fn measure_all(shards: u32) -> Vec<(f64, Duration)> {
+fn measure_idle(ports: Ports) -> (f64, Duration) {
+    measure_beside(ports, || thread::park_timeout(TURN))
+}
+
+/// What small writes have met beside one costly client.
+struct Neighbour {
+    name: String,
+    /// The share of their rate that they have kept.
+    share: f64,
+    longest_wait: Duration,
+}
+
+/// Compares `measure` with the rate `alone`, which is renewed if the share is too low.
+fn compare(name: &str, ports: Ports, alone: &mut f64, mut measure: impl FnMut() -> (f64, Duration)) -> Neighbour {
+    let mut found = Neighbour { name: name.to_owned(), share: 0.0, longest_wait: Duration::ZERO };
+    for turn in 0..TURNS_MAX {
+        if 0 < turn {
+            *alone = measure_idle(ports).0;
+        }
+        let (rate, wait) = measure();
+        (found.share, found.longest_wait) = (rate / *alone, found.longest_wait.max(wait));
+        println!("{name}: {:.2} of {alone:.0} writes/s, and a wait of {wait:.0?}", found.share);
+        if SHARE_MIN <= found.share {
+            break;
+        }
+    }
+    found
+}
+
+fn measure_all(shards: u32) -> Vec<Neighbour> {
     let (limited, random) =
         (LimitedCluster::start(1_024, shards, "noeviction"), &mut StdRng::seed_from_u64(test_seed()));
-    let (ports, idle) = (limited.ports, || thread::park_timeout(TURN));
+    let ports = limited.ports;
     let mut client = RedisTextClient::connect(ports.redis.port());
     let mut results = Vec::new();
-    let mut judge = |name: &str, alone: f64, (rate, wait): (f64, Duration)| {
-        println!("{shards} shards, {name}: {:.2} of {alone:.0} writes/s, and a wait of {wait:.0?}", rate / alone);
-        results.push((rate / alone, wait));
-    };
-    let alone = || (0..2).map(|_| measure_beside(ports, idle).0).sum::<f64>() / 2.0;
+    let alone = || (0..2).map(|_| measure_idle(ports).0).sum::<f64>() / 2.0;
     let mut rate = alone();
     for (number, spec) in declared().into_iter().enumerate() {
         if number % 20 == 19 {
@@ -56,44 +85,45 @@ fn measure_all(shards: u32) -> Vec<(f64, Duration)> {
         let amplifier = Amplifier::new(spec, random);
         let calls: Vec<_> = (0..20).filter_map(|_| amplifier.draw_call(random)).collect();
         let mut next = calls.iter().cycle();
-        run_pipeline(&mut client, &[amplifier.refill()]);
-        let call = || next.next().into_iter().for_each(|words| run_pipeline(&mut client, std::slice::from_ref(words)));
-        judge(spec.name, rate, measure_beside(ports, call));
-        // Otherwise the node fills up, and refuses what the next client sends.
-        let new = (0..500).map(|number| format!("new:{number}"));
-        let large = amplifier.refill().pop();
-        run_pipeline(&mut client, &[["DEL".to_owned()].into_iter().chain(new).chain(large).collect()]);
+        results.push(compare(spec.name, ports, &mut rate, || {
+            run_pipeline(&mut client, &[amplifier.refill()]);
+            let call =
+                || next.next().into_iter().for_each(|words| run_pipeline(&mut client, std::slice::from_ref(words)));
+            let measured = measure_beside(ports, call);
+            // Otherwise the node fills up, and refuses what the next client sends.
+            let new = (0..500).map(|number| format!("new:{number}"));
+            let large = amplifier.refill().pop();
+            run_pipeline(&mut client, &[["DEL".to_owned()].into_iter().chain(new).chain(large).collect()]);
+            measured
+        }));
     }
     for (address, request) in ports.stalling_requests(random) {
-        let _stalled = connect_and_send(address, &request);
-        judge(&format!("stalled after {:.32?}", &request[..request.len().min(32)]), rate, measure_beside(ports, idle));
+        let name = format!("stalled after {:.32?}", &request[..request.len().min(32)]);
+        results.push(compare(&name, ports, &mut rate, || {
+            let _stalled = connect_and_send(address, &request);
+            measure_idle(ports)
+        }));
     }
     for port in 0..3 {
-        judge(
-            &format!("largest value to port {port}"),
-            rate,
-            measure_beside(ports, || ports.store_largest_value(port, 0)),
-        );
+        let measure = || measure_beside(ports, || ports.store_largest_value(port, 0));
+        results.push(compare(&format!("largest value to port {port}"), ports, &mut rate, measure));
     }
     results
 }
 
 #[test]
 #[ignore = "needs an optimised server: .ci/all neighbours"]
-fn no_small_write_waits_a_second_beside_any_client() {
+fn small_writes_keep_a_tenth_of_their_rate_and_never_wait_a_second_beside_any_client() {
     for shards in [1, 6] {
         let results = measure_all(shards);
-        // The rate depends on how many cores are left beside a client that keeps the nodes busy, so it is only shown.
-        // See exceptions.toml: rate-beside-costly-clients.
-        let halved = results.iter().filter(|(share, _)| *share < 0.5).count();
-        let longest = results.iter().map(|(_, wait)| *wait).max().expect("there are clients");
-        let least = results.iter().map(|(share, _)| *share).fold(f64::INFINITY, f64::min);
-        println!(
-            "{shards} shards: under half the rate beside {halved} of {} clients; least {least:.2}; \
-             longest wait {longest:.0?}",
-            results.len()
-        );
-        assert!(longest < WAIT_MAX);
+        let halved = results.iter().filter(|it| it.share < 0.5).count();
+        println!("{shards} shards: under half the rate beside {halved} of {} clients", results.len());
+        let harmful = results.iter().filter(|it| it.share < SHARE_MIN || WAIT_MAX <= it.longest_wait);
+        let harmful: Vec<_> = harmful
+            .map(|it| format!("{}: {:.2} of the rate, a wait of {:.0?}", it.name, it.share, it.longest_wait))
+            .collect();
+        assert!(harmful.is_empty(), "{shards} shards: {harmful:#?}");
+        assert!(2 * halved < results.len(), "{shards} shards: most clients halve the rate");
     }
 }
 
@@ -113,7 +143,7 @@ fn small_writes_keep_a_quarter_of_their_rate_beside_large_commands() {
         // The stalls that large writes cause hit only some turns, and a median would leave them out.
         let (mut alone, mut beside) = (0.0, 0.0);
         for _ in 0..10 {
-            alone += measure_beside(limited.ports, || thread::park_timeout(TURN)).0;
+            alone += measure_idle(limited.ports).0;
             beside += measure_beside(limited.ports, || run_pipeline(&mut client, &pipeline)).0;
         }
         println!("{name}: {:.2}", beside / alone);
