@@ -19,5 +19,11 @@ MEMORY_TESTS='test(/^memory_limit::/)'
 
 # ignored FILTER [FLAG...]: runs those of the ignored tests that the filter selects. Each fails if what it needs is missing.
 ignored() {
-    cargo nextest run --locked --run-ignored only --status-level pass --filterset "$@"
+    local log status=0
+    log=$(mktemp)
+    cargo nextest run --locked --run-ignored only --status-level pass --filterset "$@" 2>&1 | tee "$log" || status=$?
+    printf '\nThe slowest tests:\n'
+    sed -n 's/^ *PASS \[ *\([0-9.]*s\)\] ([^)]*)/\1/p' "$log" | sort --numeric-sort --reverse | sed -n 1,20p
+    rm "$log"
+    return "$status"
 }

@@ -285,14 +285,15 @@ mod tests {
     #[test]
     fn command_help_starts_with_examples_that_parse() {
         let mut found = Vec::new();
-        collect_help_examples(&build_cli(), &mut found);
+        let cli = build_cli();
+        collect_help_examples(&cli, &mut found);
         assert!(40 < found.len(), "{found:?}");
         for example in found {
             // The rest is shell syntax or a comment.
             let ends = ["   ", " > ", " | ", " || ", " && ", ")", "  #"];
             let end = ends.iter().filter_map(|end| example.find(end)).min().unwrap_or(example.len());
             let words = example[..end].split_whitespace().map(|word| word.trim_matches('\''));
-            let typed = build_cli().try_get_matches_from(words);
+            let typed = cli.clone().try_get_matches_from(words);
             assert!(typed.is_ok(), "{example}: {}", typed.expect_err("it cannot be typed"));
         }
     }

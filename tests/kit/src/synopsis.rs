@@ -36,7 +36,7 @@ pub fn parse_synopsis(tokens: &mut impl Iterator<Item = &'static str>) -> Vec<Sy
     }
 }
 
-pub fn draw_words(syntax: &[Syntax], random: &mut impl Rng) -> Vec<&'static str> {
+pub fn draw_words(syntax: &[Syntax], random: &mut dyn Rng) -> Vec<&'static str> {
     let (mut drawn, mut skipping) = (Vec::new(), 0);
     for part in syntax {
         match part {
