@@ -294,6 +294,8 @@ mod tests {
         let mut socket = MovableSocket::from(listener.accept().await.unwrap().0);
         threads.spawn_connection(async move {
             while socket.read_u8().await.is_ok() {
+                // A task moves between two polls, and the byte may have arrived during one.
+                yield_now().await;
                 socket.write_u8(current_thread().try_into().unwrap()).await.unwrap();
             }
         });
