@@ -35,6 +35,10 @@ macro_rules! features {
 features! {
     /// A new cluster's claims and first map say that its shards are automatic.
     AutoShardsAtBootstrap: V0_7,
+    /// A listing can leave out ephemeral keys.
+    ListsOfLastingKeys: V0_7,
+    /// Published messages are numbered, so that they can be sent to a node again.
+    NumberedMessages: V0_7,
 }
 
 impl ReleaseVersion {

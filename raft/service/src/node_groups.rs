@@ -104,6 +104,12 @@ impl Node {
         })
     }
 
+    /// Whether the cluster map has this node as the master of its group.
+    pub fn is_group_master(&self) -> bool {
+        let is_first = |map: &ClusterMap| Some(*map.node_groups()?.of_node(self.id())?.nodes.first()? == self.id());
+        self.inner.ctx.with_cluster_map(is_first).unwrap_or(false)
+    }
+
     /// Whether the client's requests about all keys cover the whole cluster, and are meant to.
     pub(crate) fn sees_all_keys(&self) -> bool {
         let has_one_group = |map: &ClusterMap| map.node_groups().is_some_and(|it| it.groups.len() == 1);

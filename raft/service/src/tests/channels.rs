@@ -53,30 +53,50 @@ fn pubsub_messages_reach_subscribers_at_every_node_in_order() {
 }
 
 #[test]
-fn partitioned_node_misses_pubsub_messages_and_gets_no_duplicates() {
+fn a_subscriber_gets_every_message_once_across_a_partition() {
     with_hosts(3, |hosts, fabric| async move {
         bootstrap_one_shard(&hosts).await;
+        wait_until_messages_are_numbered(&hosts).await;
         let mut listener = subscribe_to_news(&hosts[1]);
-        publish(&hosts[0], 0).await;
-        assert_eq!(receive_until(&mut listener, 0).await, [0]);
-        fabric.partition("m0", "m1");
-        for number in 1..=100 {
+        for number in 0..100 {
+            match number {
+                // Frames arrive, and their answers do not.
+                10 => fabric.cut_link("m1", "m0"),
+                50 => fabric.partition("m0", "m1"),
+                30 | 90 => fabric.heal_all(),
+                _ => {}
+            }
             publish(&hosts[0], number).await;
             sleep(Duration::from_millis(300)).await;
         }
-        fabric.heal_all();
-        let mut number = 100;
-        while listener.queued_count() == 0 {
-            number += 1;
-            publish(&hosts[0], number).await;
-            sleep(Duration::from_millis(300)).await;
-            assert!(number < 1_000, "they find each other again");
-        }
-        publish(&hosts[0], number + 1).await;
-        let heard = receive_until(&mut listener, number + 1).await;
-        assert!(heard.is_sorted_by(|a, b| a < b), "{heard:?}");
-        assert!(heard.len() < number, "it was cut off");
+        assert_eq!(receive_until(&mut listener, 99).await, Vec::from_iter(0..100));
     });
+}
+
+#[test]
+fn a_node_that_has_lost_messages_drops_the_subscribers_that_were_there_for_them() {
+    with_hosts(3, |hosts, fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        wait_until_messages_are_numbered(&hosts).await;
+        let (on_drop, mut dropped) = tokio::sync::mpsc::channel(1);
+        let mut early = hosts[1].node.events().new_subscriber(move || on_drop.try_send(()).expect("the test waits"));
+        early.subscribe(SubscriptionKind::Channel, b"news");
+        fabric.partition("m0", "m1");
+        publish(&hosts[0], 0).await;
+        sleep(Duration::from_secs(90)).await;
+        let mut late = subscribe_to_news(&hosts[1]);
+        fabric.heal_all();
+        assert_eq!(timeout(PATIENCE, dropped.recv()).await, Ok(Some(())), "it learns so without a later message");
+        publish(&hosts[0], 1).await;
+        assert_eq!(receive_until(&mut late, 1).await, [1]);
+        assert_eq!(early.queued_count(), 0);
+    });
+}
+
+async fn wait_until_messages_are_numbered(hosts: &[SimHost]) {
+    while !hosts.iter().all(|it| it.node.cluster_has(steadfast_codec::Feature::NumberedMessages)) {
+        sleep(Duration::from_millis(10)).await;
+    }
 }
 
 #[test]

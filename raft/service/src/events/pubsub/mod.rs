@@ -8,19 +8,18 @@
 //!
 //! # Invariants
 //!
-//! 1. Delivery is at most once: nothing is sent to a node twice.
+//! 1. Delivery is at most once: a node passes over the messages that it is sent again.
 //! 2. The messages of one publisher arrive in order.
 //! 3. A subscription is confirmed before its first message, and gets all that is published from
-//!    then on at any connected node.
-//! 4. Queues are bounded. A slow subscriber is dropped and told so; a slow node loses messages,
-//!    which is logged.
+//!    then on, or its subscriber is dropped. The exception is a node that ends with messages that it could not pass on.
+//! 4. Queues are bounded. A slow subscriber is dropped, and so are those of a node that has lost messages.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use futures_util::future::{BoxFuture, join3};
 use parking_lot::Mutex;
-use steadfast_codec::limits;
+use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::replicas::LocalReplicas;
 
@@ -148,7 +147,9 @@ impl PubSubBroker {
         assert!(to != SubscriptionKind::Pattern, "a message has one channel");
         let Self { registry, relay, .. } = self;
         let mut peers = self.ctx.transport().peers();
-        peers.retain(|peer| peer.is_connected());
+        if !self.numbers_messages() {
+            peers.retain(|peer| peer.is_connected());
+        }
         if !peers.is_empty() {
             relay.wait_for_capacity().await;
         }
@@ -159,9 +160,17 @@ impl PubSubBroker {
             return count;
         }
         let message = PubSubMessage::new(to, channel, payload, registry.queued_bytes());
-        relay.push(&message, peers.iter().map(|peer| peer.node_id()), counts_peers.then_some(&mut count));
+        relay.push(
+            &message,
+            peers.iter().map(|peer| (peer.node_id(), peer.is_connected())),
+            counts_peers.then_some(&mut count),
+        );
         registry.deliver(&message, recipients);
         count
+    }
+
+    fn numbers_messages(&self) -> bool {
+        self.ctx.with_cluster_map(|map| map.release().has(Feature::NumberedMessages))
     }
 
     /// Delivers a message to local subscribers, and returns their number.

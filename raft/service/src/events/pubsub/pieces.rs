@@ -1,5 +1,5 @@
 //! A [relay](super::relay) frame with a large message goes to a node in pieces, one at a time, so that entries and
-//! heartbeats pass between them. Only once all nodes run 0.3 can a message be that large.
+//! heartbeats pass between them.
 //!
 //! ```text
 //!   piece   2 | frame bytes u32 | offset u32 | bytes      the last one's answer is that of the frame

@@ -16,6 +16,7 @@ use steadfast_state::commands::subscriptions::{SubscriberNode, SubscriptionKind}
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::permissions::AccessDenied;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::{ChannelNameTooLong, QueuedBytesCounter};
 use crate::census::CensusChanges;
@@ -169,6 +170,16 @@ impl SubscriptionRegistry {
         }
         self.drop_slowest_subscribers();
         count
+    }
+
+    /// Drops the subscribers that may have missed a message of this time. That tells them to load their state anew.
+    pub(super) fn drop_subscribers_as_of(&self, lost_at: Instant, is_affected: impl Fn(&[u8]) -> bool) {
+        let table = self.subscriptions.lock();
+        let named = table.names.iter().flatten().filter(|(name, _)| is_affected(name));
+        let backlogs = named.flat_map(|(_, subscribers)| subscribers.values().map(|it| &it.backlog));
+        let affected = Vec::from_iter(backlogs.filter(|it| it.created_at <= lost_at).cloned());
+        drop(table);
+        affected.iter().for_each(|backlog| backlog.drop_subscriber());
     }
 
     /// Drops the slowest subscribers until the total backlog is within its limit.
@@ -379,6 +390,7 @@ pub(super) struct SubscriberBacklog {
     number: u64,
     /// Whether the subscriber is notified only of the keys of this node's group.
     pub(super) is_of_cluster_client: bool,
+    pub(super) created_at: Instant,
     queue: Mutex<DeliveryQueue>,
     ready: Notify,
     on_overflow: Box<dyn Fn() + Send + Sync>,
@@ -433,7 +445,14 @@ impl fmt::Debug for SubscriberBacklog {
 
 impl SubscriberBacklog {
     fn new(number: u64, is_of_cluster_client: bool, on_overflow: Box<dyn Fn() + Send + Sync>) -> Self {
-        Self { number, is_of_cluster_client, queue: Mutex::default(), ready: Notify::new(), on_overflow }
+        Self {
+            number,
+            is_of_cluster_client,
+            created_at: Instant::now(),
+            queue: Mutex::default(),
+            ready: Notify::new(),
+            on_overflow,
+        }
     }
 
     pub(super) fn queued_bytes(&self) -> usize {

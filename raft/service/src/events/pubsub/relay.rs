@@ -3,14 +3,21 @@
 //! Each node gets a frame at a time, with all that was published meanwhile:
 //!
 //! ```text
-//!   frame    1 | (to u8, channel u16 + bytes, payload u32 + bytes) ...
-//!   answer   subscribers u32 ...
+//!   frame     3 | boot u64 | first number u64 | option age of the last lost message u32 | (age u32 | message) ...
+//!             1 | message ...                                  until all nodes number their messages
+//!   message   to u8 | channel u16 + bytes | payload u32 + bytes
+//!   answer    subscribers u32 ...
 //! ```
 //!
-//! So they take little of a connection that has entries and heartbeats to bring, and keep their order. A frame that is
-//! not answered may have arrived or not, and is not sent again.
+//! So they take little of a connection that has entries and heartbeats to bring, and keep their order. A message stays
+//! queued until its frame is answered. The numbers let the peer pass over those that it has had. If a queue grows too
+//! long or too old, it is emptied, and the next frame says so.
+//!
+//! Ages are in milliseconds, and tell which subscribers were there for a message. A frame's delay makes it seem younger,
+//! so a subscriber may get a message from just before its time, but is never passed over.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,20 +26,25 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use steadfast_codec::types::NodeId;
+use steadfast_codec::types::{BootNumber, NodeId};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, U16PrefixedBytesCodec, limits};
 use steadfast_io::transport::call::{RawBody, Repeated};
 use steadfast_io::transport::frame::PeerRequestRefusal;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::pieces::{self, PubSubFrameAssembler};
+use super::registry::NumberedSubscription;
 use super::{PubSubBroker, PubSubMessage, SubscriptionKind};
 
-const VERSION: u8 = 1;
+const UNNUMBERED: u8 = 1;
+const NUMBERED: u8 = 3;
+/// How long a message waits for a peer that does not answer.
+const RESEND_TIME_MAX: Duration = Duration::from_secs(60);
+const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes past which a frame of published messages for a peer takes no further message.
 const FRAME_BYTES: usize = 256 << 10;
-/// How long publishers wait for a peer that takes nothing. After that, the peer loses messages.
+/// How long publishers wait for a peer that takes nothing. After that, its queue is emptied.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long publishers wait for a peer's count of subscribers. While an answer is this late, they skip that peer's
 /// count.
@@ -77,30 +89,107 @@ pub(super) struct PubSubRelay {
     /// Notified when a queue has space again.
     sent: Notify,
     incoming: PubSubFrameAssembler,
+    /// For each peer, its start and the number of the next message that is new.
+    expected: Mutex<BTreeMap<NodeId, (BootNumber, u64)>>,
 }
 
-/// The published messages that wait to be sent to one peer.
+/// The published messages that one peer has yet to confirm.
 #[derive(Debug, Default)]
 struct RelayQueue {
-    messages: VecDeque<(Arc<PubSubMessage>, CountSender)>,
+    messages: VecDeque<QueuedMessage>,
+    /// The number of the first of `messages`, or of the next one.
+    first_number: u64,
     bytes: usize,
-    /// When the frame that the peer has yet to answer was sent, if there is one.
-    sent_at: Option<Instant>,
-    /// Where the peer's count goes, for each message of the unanswered frame.
-    counts: Vec<CountSender>,
-    /// Whether publishers have stopped waiting for this peer, which therefore loses messages.
+    unanswered: Option<SentFrame>,
+    /// When the last message was published that the peer will not get, until it has been told.
+    lost_at: Option<Instant>,
+    /// Whether publishers do not wait for this peer, because it is away or has taken nothing for too long.
     is_stuck: bool,
+}
+
+#[derive(Debug)]
+struct QueuedMessage {
+    message: Arc<PubSubMessage>,
+    published_at: Instant,
+    count: CountSender,
+}
+
+#[derive(Debug)]
+struct SentFrame {
+    sent_at: Instant,
+    numbers: Range<u64>,
+    lost_at: Option<Instant>,
+    is_numbered: bool,
 }
 
 impl RelayQueue {
     fn is_full(&self) -> bool {
-        !self.is_stuck && limits::RELAYED_BYTES_MAX <= self.bytes
+        limits::RELAYED_BYTES_MAX <= self.bytes
+    }
+
+    fn pop(&mut self) -> Option<QueuedMessage> {
+        let first = self.messages.pop_front()?;
+        self.bytes -= first.message.accounted_bytes();
+        self.first_number += 1;
+        Some(first)
+    }
+
+    fn discard_all(&mut self, node: NodeId) {
+        if self.lost_at.is_none() {
+            tracing::warn!(%node, "the peer takes no published messages, so it will disconnect its subscribers");
+        }
+        while let Some(lost) = self.pop() {
+            self.lost_at = Some(lost.published_at);
+        }
+    }
+
+    /// `boot` is `None` until all nodes number their messages.
+    fn next_frame(&mut self, boot: Option<BootNumber>) -> Option<Bytes> {
+        let lost_at = self.lost_at.filter(|_| boot.is_some());
+        if self.unanswered.is_some() || self.messages.is_empty() && lost_at.is_none() {
+            return None;
+        }
+        let (mut body, sent_at) = (BytesMut::new(), Instant::now());
+        let age_ms = |since: Instant| u32::try_from((sent_at - since).as_millis()).unwrap_or(u32::MAX);
+        match boot {
+            Some(boot) => ((NUMBERED, boot), (self.first_number, lost_at.map(age_ms))).put(&mut body),
+            None => UNNUMBERED.put(&mut body),
+        }
+        let mut numbers = self.first_number..self.first_number;
+        for queued in &self.messages {
+            if FRAME_BYTES <= body.len() {
+                break;
+            }
+            if boot.is_some() {
+                age_ms(queued.published_at).put(&mut body);
+            }
+            encode_message(&mut body, &queued.message);
+            numbers.end += 1;
+        }
+        self.unanswered = Some(SentFrame { sent_at, numbers, lost_at: self.lost_at, is_numbered: boot.is_some() });
+        Some(body.freeze())
+    }
+
+    fn confirm(&mut self, frame: SentFrame, counts: Vec<u32>) {
+        self.lost_at.take_if(|at| Some(*at) == frame.lost_at);
+        self.is_stuck = false;
+        let mut counts = counts.into_iter();
+        for number in frame.numbers {
+            let count = counts.next();
+            // The queue may have been emptied meanwhile.
+            if number == self.first_number
+                && let Some((sender, count)) = self.pop().and_then(|it| it.count).zip(count)
+            {
+                // The publisher may have stopped waiting.
+                sender.send(count).ok();
+            }
+        }
     }
 }
 
 impl PubSubRelay {
     fn is_full(&self) -> bool {
-        self.queues.lock().values().any(RelayQueue::is_full)
+        self.queues.lock().values().any(|queue| queue.is_full() && !queue.is_stuck)
     }
 
     /// Waits until each peer's queue has space for a message, or a peer has taken nothing for too long.
@@ -115,83 +204,59 @@ impl PubSubRelay {
                 return;
             }
             if timeout_at(deadline, sent).await.is_err() {
-                for (node, queue) in self.queues.lock().iter_mut().filter(|(_, queue)| queue.is_full()) {
-                    queue.is_stuck = true;
-                    tracing::warn!(
-                        %node,
-                        "the peer is too slow to accept messages: its subscribers miss some"
-                    );
-                }
+                self.queues.lock().values_mut().for_each(|queue| queue.is_stuck |= queue.is_full());
                 return;
             }
         }
     }
 
+    /// Queues a message for the peers, each of which comes with whether it is connected.
     pub(super) fn push(
         &self,
         message: &Arc<PubSubMessage>,
-        nodes: impl Iterator<Item = NodeId>,
+        peers: impl Iterator<Item = (NodeId, bool)>,
         mut count: Option<&mut PendingPublishReply>,
     ) {
-        let mut queues = self.queues.lock();
-        for node in nodes {
+        let (mut queues, published_at) = (self.queues.lock(), Instant::now());
+        for (node, is_connected) in peers {
             let queue = queues.entry(node).or_default();
-            if !queue.is_stuck {
-                queue.bytes += message.accounted_bytes();
-                let is_late = queue.sent_at.is_some_and(|at| COUNT_TIMEOUT <= at.elapsed());
-                let sender = count.as_mut().filter(|_| !is_late).map(|count| {
-                    let (sender, receiver) = oneshot::channel();
-                    count.remote.push(receiver);
-                    sender
-                });
-                queue.messages.push_back((Arc::clone(message), sender));
+            queue.is_stuck |= !is_connected;
+            if queue.is_stuck && queue.is_full() {
+                queue.discard_all(node);
             }
+            let is_late = queue.unanswered.as_ref().is_some_and(|it| COUNT_TIMEOUT <= published_at - it.sent_at);
+            let count = count.as_mut().filter(|_| is_connected && !is_late).map(|count| {
+                let (sender, receiver) = oneshot::channel();
+                count.remote.push(receiver);
+                sender
+            });
+            queue.bytes += message.accounted_bytes();
+            queue.messages.push_back(QueuedMessage { message: Arc::clone(message), published_at, count });
         }
         drop(queues);
         self.filled.notify_one();
     }
 
     /// Returns the next frame for each peer that has no unanswered frame.
-    fn next_frames(&self) -> Vec<(NodeId, Bytes)> {
-        let mut frames = Vec::new();
-        for (node, queue) in self.queues.lock().iter_mut() {
-            if queue.sent_at.is_some() || queue.messages.is_empty() {
-                continue;
-            }
-            let mut body = BytesMut::new();
-            VERSION.put(&mut body);
-            while body.len() < FRAME_BYTES
-                && let Some((message, count)) = queue.messages.pop_front()
-            {
-                queue.bytes -= message.accounted_bytes();
-                encode_message(&mut body, &message);
-                queue.counts.push(count);
-            }
-            queue.sent_at = Some(Instant::now());
-            frames.push((*node, body.freeze()));
-        }
-        frames
+    fn next_frames(&self, boot: Option<BootNumber>) -> Vec<(NodeId, Bytes)> {
+        self.queues.lock().iter_mut().filter_map(|(node, queue)| Some((*node, queue.next_frame(boot)?))).collect()
     }
 
-    /// Records a peer's answer to a frame. Without an answer the connection is down, so the peer's queue is dropped.
-    fn record_frame_send_result(&self, node: NodeId, answer: Option<Repeated<u32>>) {
+    /// Records a peer's answer to a frame, or that none has come.
+    fn record_answer(&self, node: NodeId, answer: Option<Repeated<u32>>, is_member: bool) {
         let mut queues = self.queues.lock();
-        if let Some(queue) = queues.get_mut(&node) {
-            (queue.sent_at, queue.is_stuck) = (None, false);
-            match answer {
-                Some(Repeated(counts)) => {
-                    for (sender, count) in queue.counts.drain(..).zip(counts) {
-                        if let Some(sender) = sender {
-                            // The publisher may have stopped waiting.
-                            sender.send(count).ok();
-                        }
-                    }
-                }
-                None => *queue = RelayQueue::default(),
-            }
-            if queue.messages.is_empty() {
-                queues.remove(&node);
-            }
+        let queue = queues.get_mut(&node).expect("only this removes a queue");
+        let frame = queue.unanswered.take().expect("it was sent");
+        if let Some(Repeated(counts)) = answer {
+            queue.confirm(frame, counts);
+        } else if !is_member {
+            // The queue stays, so that its numbers never begin again.
+            while queue.pop().is_some() {}
+            queue.lost_at = None;
+        } else if !frame.is_numbered
+            || queue.messages.front().is_some_and(|it| RESEND_TIME_MAX < it.published_at.elapsed())
+        {
+            queue.discard_all(node);
         }
         drop(queues);
         self.sent.notify_waiters();
@@ -203,12 +268,21 @@ pub(super) async fn run_relay(channels: &PubSubBroker) {
     let relay = &channels.relay;
     let mut under_way = FuturesUnordered::new();
     loop {
-        for (node, body) in relay.next_frames() {
-            under_way.push(async move { (node, pieces::send_frame(channels.ctx.transport(), node, body).await) });
+        let boot = channels.numbers_messages().then(|| channels.ctx.directory.current_boot());
+        for (node, body) in relay.next_frames(boot) {
+            under_way.push(async move {
+                let answer = pieces::send_frame(channels.ctx.transport(), node, body).await;
+                if answer.is_none() {
+                    sleep(RESEND_INTERVAL).await;
+                }
+                (node, answer)
+            });
         }
         tokio::select! {
             biased;
-            Some((node, answer)) = under_way.next() => relay.record_frame_send_result(node, answer),
+            Some((node, answer)) = under_way.next() => {
+                relay.record_answer(node, answer, channels.ctx.transport().peer(node).is_some());
+            }
             () = relay.filled.notified() => {}
         }
     }
@@ -217,14 +291,41 @@ pub(super) async fn run_relay(channels: &PubSubBroker) {
 impl PubSubBroker {
     /// Delivers the messages of a peer's frame, and returns the number of subscribers that each has reached.
     pub(crate) fn handle_publish(&self, from: NodeId, body: RawBody) -> Result<Repeated<u32>, PeerRequestRefusal> {
+        let Some(mut body) = self.relay.incoming.receive(from, body.0)? else { return Ok(Repeated(Vec::new())) };
         let mut counts = Vec::new();
-        let Some(mut body) = self.relay.incoming.receive(from, body.0)? else { return Ok(Repeated(counts)) };
-        body.expect_version(VERSION, "published messages")?;
-        while !body.is_empty() {
-            let (to, channel, payload) = decode_message(&mut body)?;
-            counts.push(u32::try_from(self.deliver_locally(to, &channel, &payload)).unwrap_or(u32::MAX));
+        if body.first() == Some(&UNNUMBERED) {
+            body.skip(1)?;
+            while !body.is_empty() {
+                let (to, channel, payload) = decode_message(&mut body)?;
+                counts.push(self.deliver_locally(to, &channel, &payload));
+            }
+        } else {
+            body.expect_version(NUMBERED, "published messages")?;
+            self.deliver_numbered(from, body, &mut counts)?;
         }
-        Ok(Repeated(counts))
+        Ok(Repeated(counts.into_iter().map(|count| u32::try_from(count).unwrap_or(u32::MAX)).collect()))
+    }
+
+    fn deliver_numbered(&self, from: NodeId, mut body: Bytes, counts: &mut Vec<usize>) -> Result<(), DecodeError> {
+        let ((boot, mut number), lost_age_ms): ((BootNumber, u64), Option<u32>) = body.read()?;
+        let now = Instant::now();
+        // `None`: that was before this machine started.
+        let time_of = |age_ms: u32| now.checked_sub(Duration::from_millis(age_ms.into()));
+        if let Some(lost_at) = lost_age_ms.and_then(time_of) {
+            self.registry.drop_subscribers_as_of(lost_at, |_| true);
+        }
+        // Held throughout: a frame of a broken connection can arrive beside its repeat.
+        let mut expected = self.relay.expected.lock();
+        let expected = expected.entry(from).or_insert((boot, number));
+        while !body.is_empty() {
+            let (published_at, (to, channel, payload)) = (time_of(body.read()?), decode_message(&mut body)?);
+            let is_new = *expected <= (boot, number);
+            number = number.saturating_add(1);
+            *expected = (*expected).max((boot, number));
+            let was_there = |it: &NumberedSubscription| is_new && Some(it.backlog.created_at) <= published_at;
+            counts.push(self.deliver_to_some(to, &channel, &payload, was_there));
+        }
+        Ok(())
     }
 }
 

@@ -28,6 +28,7 @@ use steadfast_io::transport::call::{PeerCall, RawBody};
 use steadfast_io::transport::frame::PeerRequestKind;
 use steadfast_raft::node::api::{RequestError, ResponseHeader};
 use steadfast_raft::replica::history::WatchEventCursor;
+use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::entry::meta::{MetaCommand, RecordedNotifyFlags};
 use steadfast_state::keyspace::event::{DB_SUFFIX, KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
 use steadfast_state::machine::meta::ClusterMap;
@@ -251,7 +252,6 @@ impl PubSubBroker {
         mut watch: Option<PrefixWatch>,
     ) {
         let horizons = self.notifications.horizons.keep(shard);
-        // Nobody else would learn of a gap: the protocol has no message for it.
         let mut warned: Option<Instant> = None;
         while !watch.as_ref().is_some_and(PrefixWatch::has_ended) {
             let Some(open) = &mut watch else {
@@ -265,13 +265,15 @@ impl PubSubBroker {
                 Ok(Some(WatchItem::Event(_, event))) => {
                     self.publish_keyspace_event(&event, horizons.audience(&event, self.registry.subscriptions_made()));
                 }
-                Ok(Some(WatchItem::Gap(_)))
-                    if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
-                {
-                    tracing::warn!(%shard, "this node fell behind: its subscribers miss keyspace notifications");
-                    warned = Some(Instant::now());
+                Ok(Some(WatchItem::Gap(_))) => {
+                    // The protocol has no message for a gap.
+                    self.registry.drop_subscribers_as_of(Instant::now(), may_match_notifications);
+                    if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) {
+                        tracing::warn!(%shard, "this node fell behind, so it disconnects its subscribers of keyspace notifications");
+                        warned = Some(Instant::now());
+                    }
                 }
-                Ok(Some(WatchItem::Gap(_)) | None) => {}
+                Ok(None) => {}
                 // The watch keeps its position, and catches up when the shard is back.
                 Err(_stalled) => sleep(limits::WATCH_RETRY_INTERVAL).await,
             }
@@ -308,6 +310,13 @@ impl PubSubBroker {
             }
         }
     }
+}
+
+/// Whether a channel's name or a pattern may match a channel of keyspace notifications.
+fn may_match_notifications(name: &[u8]) -> bool {
+    let literal = literal_prefix(name);
+    let is_pattern = literal.len() < name.len();
+    [KEYSPACE_PREFIX, KEYEVENT_PREFIX].iter().any(|it| literal.starts_with(it) || is_pattern && it.starts_with(literal))
 }
 
 /// The letter of each bit of `NotifyFlags`, in the order in which Redis prints them.
