@@ -6,12 +6,12 @@ use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
 use super::{ApiRequest, Client, ClientError};
-use crate::api::cache::{CacheView, Rank, TopKeys};
+use crate::api::cache::{CacheView, PrefixTotalsView, Rank, TopKeys};
 use crate::api::cluster::{
     ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardCount, ShardHash, ShardsView, SnapshotAnswer,
     TransferAnswer, TransferRequest, Version, Warning,
 };
-use crate::api::membership::Kind;
+use crate::api::key::to_key64;
 use crate::api::problem::code;
 use crate::api::routing::Routing;
 use crate::exit::Exit;
@@ -48,8 +48,8 @@ impl Client {
             Err(refusal) if refusal.exit() == Exit::Refused => return init(6).await.or(Err(refusal)),
             answer => answer?,
         };
-        // A repeated call finishes an interrupted one, but must not undo an operator's later choice.
-        if answer.founded || self.operations().await?.iter().all(|it| it.kind != Kind::FixedShards) {
+        // A cluster that existed may have its one fixed shard on purpose.
+        if answer.founded {
             self.begin(&Change::Sharding { auto: true }, None, None).await?;
         }
         Ok(answer)
@@ -87,6 +87,12 @@ impl Client {
     pub async fn cache(&self, endpoint: &str) -> Result<CacheView, ClientError> {
         self.fetch_json_from_node(endpoint, ApiRequest::get_node_local("/v1/cache").with_default_timeout(VIEW_TIMEOUT))
             .await
+    }
+
+    /// Counts the keys with a prefix, in the shards that the node at `endpoint` leads.
+    pub async fn prefix_totals(&self, endpoint: &str, db: u8, prefix: &[u8]) -> Result<PrefixTotalsView, ClientError> {
+        let target = format!("/v1/cache/prefixes?prefixes64={}&db={db}", to_key64(prefix));
+        self.fetch_json_from_node(endpoint, ApiRequest::get_node_local(target).with_default_timeout(VIEW_TIMEOUT)).await
     }
 
     /// Returns the cache statistics of the first node that answers.

@@ -118,10 +118,20 @@ fn check_releases(report: &ClusterReport, stopping: &[u32]) -> Result<(), CliErr
     let release_of = |node: &NodeSummary| node.version.as_deref().and_then(ReleaseVersion::parse);
     let is_upgrade = (report.nodes.iter().filter(|node| stopping.contains(&node.id)))
         .any(|node| release_of(node).is_some_and(|release| release < ReleaseVersion::LATEST));
-    match report.nodes.iter().filter_map(release_of).find_map(ReleaseVersion::conflict_with_latest) {
+    let mut releases = report.nodes.iter().filter_map(release_of);
+    let is_earlier_upgrade_held = report.warnings.iter().any(|it| it.code == "upgrade-held")
+        && releases.clone().all(|release| release < ReleaseVersion::LATEST);
+    let unfinished = is_earlier_upgrade_held.then(|| {
+        let (previous, latest) = (ReleaseVersion::PREVIOUS, ReleaseVersion::LATEST);
+        format!("the upgrade to {previous} is held open; run `steadfast cluster finish-upgrade` before any node gets {latest}")
+    });
+    match releases.find_map(ReleaseVersion::conflict_with_latest).or(unfinished) {
         Some(what) if is_upgrade => Err(CliError::Refused {
             what,
-            advice: "to restart a node without an upgrade, ask the `node may-stop` of its own release".to_owned(),
+            advice: format!(
+                "to restart a node with an earlier release, ask the command of {}",
+                ReleaseVersion::PREVIOUS
+            ),
         }),
         Some(_) | None => Ok(()),
     }
@@ -135,7 +145,33 @@ fn yes(why: String) -> CliCommandResult {
 mod tests {
     use std::future::ready;
 
+    use steadfast_client::api::cluster::{NodeState, Warning};
+
     use super::*;
+
+    #[test]
+    fn no_node_may_be_upgraded_while_the_upgrade_before_is_held_open() {
+        let is_refused = |releases: [ReleaseVersion; 2]| {
+            let node = |(id, release)| NodeSummary {
+                id,
+                up: true,
+                well: true,
+                state: "up".into(),
+                phase: NodeState::Active,
+                leads: 0,
+                age_ms: None,
+                peer: format!("n{id}:7401"),
+                http: None,
+                version: Some(format!("{release}.0")),
+                certificate_days: None,
+            };
+            let held = Warning { code: "upgrade-held".into(), nodes: vec![2], what: "".into(), next: "".into() };
+            let nodes = (1..).zip(releases).map(node).collect();
+            check_releases(&ClusterReport { nodes, warnings: vec![held], ..ClusterReport::default() }, &[1]).is_err()
+        };
+        assert!(is_refused([ReleaseVersion::PREVIOUS; 2]));
+        assert!(!is_refused([ReleaseVersion::PREVIOUS, ReleaseVersion::LATEST]));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_cluster_counts_as_broken_only_once_that_has_lasted() {

@@ -19,13 +19,13 @@ const UNFINISHED: &str = "the cluster has not finished its upgrade to 0.6; finis
 
 #[test]
 #[ignore = "needs release 0.1.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
-fn node_among_release_0_1_is_refused_until_a_majority_is_upgraded() {
+fn node_among_release_0_1_is_refused_until_no_old_node_runs() {
     check_mistaken_rollout(V0_1);
 }
 
 #[test]
 #[ignore = "needs release 0.5.0: from the folder in STEADFAST_TEST_RELEASED, or it builds it"]
-fn node_among_release_0_5_is_refused_until_a_majority_is_upgraded() {
+fn node_among_release_0_5_is_refused_until_no_old_node_runs() {
     check_mistaken_rollout(V0_5);
 }
 
@@ -54,11 +54,19 @@ fn check_mistaken_rollout(release: PastRelease) {
     restart_as_build(&mut cluster, 0, old);
     load.wait_for_writes(WRITES);
 
-    // One that goes on regardless cuts the old nodes off, as a partition would.
-    for node in &mut cluster.nodes {
-        restart_without_waiting(node, new);
-        load.wait_for_writes(WRITES);
-    }
+    // So can a majority, for as long as an old node runs.
+    cluster.nodes[..2].iter_mut().for_each(|node| restart_without_waiting(node, new));
+    eventually("the new nodes elect a leader of shard 0", || {
+        let leader = cluster.cluster_view(0)?["shards"][0]["leader"].as_u64()?;
+        (leader <= 2).then_some(())
+    });
+    cluster.nodes[..2].iter().for_each(|node| wait_until_unready_for(node, &refusal));
+    cluster.nodes[..2].iter_mut().for_each(|node| restart_without_waiting(node, old));
+    cluster.wait_ready();
+    load.wait_for_writes(WRITES);
+
+    // One that goes on regardless ends with all data.
+    cluster.nodes.iter_mut().for_each(|node| restart_without_waiting(node, new));
     cluster.wait_ready();
     load.finish(&cluster);
     cluster.assert_replicas_equal();

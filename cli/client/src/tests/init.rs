@@ -43,6 +43,14 @@ async fn node_of_0_6_gets_one_shard_and_then_makes_it_automatic() {
 }
 
 #[tokio::test]
+async fn cluster_of_0_6_keeps_its_one_fixed_shard() {
+    let no_number = problem_response("400 x", code::BAD_JSON, "not_applied");
+    let (founded, seen) = init_at(vec![no_number, init_response(false)]).await;
+    assert!(!founded);
+    assert_eq!(seen[1..], ["/v1/cluster/init 1"]);
+}
+
+#[tokio::test]
 async fn cluster_of_0_6_keeps_its_six_fixed_shards() {
     let no_number = problem_response("400 x", code::BAD_JSON, "not_applied");
     let other_shards = problem_response("409 x", "init-conflict", "not_applied");

@@ -104,10 +104,11 @@ impl LocalMembershipReconciler {
     }
 
     /// Whether an old release's cluster has been started with this build. A node of the previous release may still be
-    /// connected to older ones, which this node does not see.
+    /// connected to older ones, which this node does not see. And while an older one runs, the operator may want to go back.
     fn may_leave_old_release(&self, map: &ClusterMap, running: &RunningReleases) -> bool {
         !map.has_supported_release()
             && running.values().all(|release| ReleaseVersion::PREVIOUS < *release)
+            && self.ctx.transport().peers().iter().all(|peer| peer.release_refusal().is_none())
             && self.is_meta_majority(running)
     }
 
