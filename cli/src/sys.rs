@@ -1,6 +1,7 @@
 //! What Linux and other systems do in different ways.
 
 use std::io;
+use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::process::Command;
 
 use rustix::process::{self, Pid, Signal};
@@ -38,11 +39,22 @@ pub(crate) fn kill_when_parent_dies(command: &mut Command) {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn kill_when_parent_dies(_command: &mut Command) {}
 
-/// Finds the descendants that a process has now, outside `spared_group`. Returns a function that signals them, even once
-/// they are orphans.
+/// Makes this process the parent of its descendants whose own parents end.
 #[cfg(target_os = "linux")]
-pub(crate) fn descendants_signaller(ancestor: Pid, spared_group: Option<Pid>) -> impl Fn(Signal) {
-    let (mut parents, mut handles) = (vec![ancestor], Vec::new());
+pub(crate) fn adopt_orphans() -> io::Result<()> {
+    Ok(process::set_child_subreaper(Some(process::getpid()))?)
+}
+
+/// Other systems have no such call.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn adopt_orphans() -> io::Result<()> {
+    Ok(())
+}
+
+/// Signals the descendants that this process has now, outside `spared_group`.
+#[cfg(target_os = "linux")]
+pub(crate) fn signal_descendants(signal: Signal, spared_group: Option<Pid>) {
+    let (mut parents, mut handles) = (vec![process::getpid()], Vec::new());
     while let Some(parent) = parents.pop() {
         let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())) else { continue };
         for thread in threads.flatten() {
@@ -56,19 +68,32 @@ pub(crate) fn descendants_signaller(ancestor: Pid, spared_group: Option<Pid>) ->
             }
         }
     }
-    move |signal| {
-        for handle in &handles {
-            if let Err(error) = process::pidfd_send_signal(handle, signal) {
-                tracing::debug!(%error, "a descendant has ended, or is another user's");
-            }
+    for handle in &handles {
+        if let Err(error) = process::pidfd_send_signal(handle, signal) {
+            tracing::debug!(%error, "a descendant has ended, or is another user's");
         }
     }
 }
 
 /// Other systems do not list a process's children.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn descendants_signaller(_ancestor: Pid, _spared_group: Option<Pid>) -> impl Fn(Signal) {
-    |_signal| {}
+pub(crate) fn signal_descendants(_signal: Signal, _spared_group: Option<Pid>) {}
+
+/// Renames this process, as `ps` and `killall` see it. Only Linux lets it.
+pub(crate) fn set_process_name(name: &str) {
+    if let Err(error) = std::fs::write("/proc/self/comm", name) {
+        tracing::debug!(%error, "the process keeps its name");
+    }
+}
+
+/// Takes a descriptor that the parent has left open for this process, and keeps it from this one's children. Call it
+/// once for each.
+#[expect(unsafe_code, reason = "only its number can be passed")]
+pub(crate) fn take_inherited(descriptor: RawFd) -> io::Result<OwnedFd> {
+    // SAFETY: the parent has opened it for this purpose, so nothing else in this process owns it.
+    let owned = unsafe { OwnedFd::from_raw_fd(descriptor) };
+    rustix::io::fcntl_setfd(&owned, rustix::io::FdFlags::CLOEXEC)?;
+    Ok(owned)
 }
 
 /// Whether this process ignores SIGHUP, as under `nohup`. Listening for the signal would undo that, for its children

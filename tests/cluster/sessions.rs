@@ -150,6 +150,38 @@ fn commands_under_a_lock_take_turns_and_stop_before_it_is_lost() {
 
 #[test]
 #[ignore = "slow"]
+fn a_lock_lasts_until_every_process_of_its_job_has_ended() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    let is_free = || exit_code(spawn(&cluster, "lock job --no-wait", Some("true"))) == Some(0);
+    let end = cluster.root.path().join("end");
+    // The worker survives SIGTERM, which ends the shell that has started it.
+    let worker = format!("trap '' TERM; echo $$; until [ -e {} ]; do sleep 0.05; done", end.display());
+    let script = format!("sh -c \"{}\"; echo done", worker.replace('$', "\\$"));
+
+    let mut holder = spawn(&cluster, "lock job", Some(&script));
+    read_line(&mut holder);
+    kill_process(Pid::from_child(&holder), Signal::TERM).expect("it runs");
+    assert!((0..10).all(|_| !is_free()));
+    std::fs::write(&end, "").expect("there is room");
+    assert_eq!(exit_code(holder), Some(143));
+    std::fs::remove_file(&end).expect("it is there");
+
+    let mut holder = spawn(&cluster, "lock job --ttl 2s", Some(&format!("setsid {script}")));
+    let worker = format!("/proc/{}", read_line(&mut holder).trim());
+    kill_process(Pid::from_child(&holder), Signal::STOP).expect("it runs");
+    eventually("the lock of a stopped holder is free", || is_free().then_some(()));
+    assert!(!std::path::Path::new(&worker).exists(), "its job runs on");
+    kill_process(Pid::from_child(&holder), Signal::CONT).expect("it is stopped");
+    assert_eq!(exit_code(holder), Some(7));
+
+    let mut starter = spawn(&cluster, "lock job --allow-daemons", Some("sleep 60 >/dev/null 2>&1 & echo $!"));
+    let daemon = Pid::from_raw(read_line(&mut starter).trim().parse().expect("it is a number")).expect("it is an id");
+    assert_eq!(exit_code(starter), Some(0));
+    kill_process(daemon, Signal::KILL).expect("the daemon has been left running");
+}
+
+#[test]
+#[ignore = "slow"]
 fn registered_key_lasts_as_long_as_its_command_and_watchers_see_why_it_ends() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
     let mut watch = piped_command(&cluster, "watch web/ -o json", None);

@@ -13,9 +13,10 @@ use steadfast_client::session::Session;
 use super::args::{parse_session_ttl, parse_wait_duration};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
+use super::signals::{StopSignals, exit_code_for_signal};
 use super::stderr::{print_stderr, progress_bar};
-use super::supervise::open_session;
-use super::supervise::{StopSignals, close_session_after, exit_code_for_signal, run_in_session};
+use super::supervise::{close_session_after, open_session, run_in_session};
+use super::watchdog::JobCommand;
 use crate::output::CliCommandResult;
 use crate::output::sessions::SessionOutput;
 use crate::output::style::TerminalStyle;
@@ -33,10 +34,10 @@ Examples:
   steadfast lock                                     lists the locks that are held
 
 The command gets STEADFAST_FENCE=NAME=TOKEN. With that set, writes by `steadfast` are refused once
-the lock is lost. Signals are passed on, and the exit code is the command's. If the lock is lost, or the
-session cannot be kept alive, the command gets SIGTERM, and SIGKILL before the session can have ended;
-the exit code is then 7. If only this process is stopped, as by SIGSTOP, the command runs on beside its
-successor, and only fences keep it from writing.";
+the lock is lost. The lock is held until every process that the command has started has ended. Signals are
+passed on, and the exit code is the command's. If the lock is lost, or the session cannot be kept alive,
+those processes get SIGTERM, and SIGKILL before the session can have ended; the exit code is then 7.
+They are also killed if this process is killed, or stays stopped.";
 
 pub(super) const ELECT_HELP: &str = "\
 Campaigns with a value, and runs a command once it is the leader. Without a value, prints the leader
@@ -98,6 +99,10 @@ struct GuardedCommand {
     /// Give up at once if it is taken
     #[arg(long, requires = "command", conflicts_with = "wait")]
     no_wait: bool,
+
+    /// Release it when the command itself ends, even if processes that it has started run on
+    #[arg(long, requires = "command")]
+    allow_daemons: bool,
 
     /// The command and its arguments
     #[arg(last = true)]
@@ -166,7 +171,8 @@ impl GuardedCommand {
         };
         waiting.finish_and_clear();
         let lock = lock?.ok_or_else(|| CliError::LockBusy { name: name.to_owned() })?;
-        run_in_session(&self.command, (session, Some(&lock)), outer_fences, signals, globals).await
+        let job = JobCommand { words: &self.command, allows_daemons: self.allow_daemons };
+        run_in_session(job, (session, Some(&lock)), outer_fences, signals, globals).await
     }
 }
 

@@ -14,8 +14,9 @@ use tokio::time::sleep;
 use super::args::{parse_key, parse_session_ttl};
 use super::error::CliError;
 use super::globals::GlobalCliOptions;
-use super::supervise::open_session;
-use super::supervise::{StopSignals, close_session_after, run_in_session};
+use super::signals::StopSignals;
+use super::supervise::{close_session_after, open_session, run_in_session};
+use super::watchdog::JobCommand;
 use super::write::read_argument_bytes;
 use crate::output::CliCommandResult;
 
@@ -53,8 +54,7 @@ pub struct RegisterCliArgs {
 
 impl RegisterCliArgs {
     pub(super) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
-        // An idempotency key stands for one write, and would keep the key from being put back.
-        let client = GlobalCliOptions { idempotency_key: None, ..globals.clone() }.build_client()?.learning_members();
+        let client = globals.build_client()?.learning_members();
         let (key, value) = (parse_key(self.key)?, read_argument_bytes(&self.value, VALUE_BYTES_MAX, "a value")?);
         let session = open_session(&client, self.ttl, None).await?;
         let code = register(&session, &key, value, &self.command, globals).await;
@@ -75,7 +75,9 @@ async fn register(
     session.retry_while_valid(&put).await?;
     let run = async {
         if !command.is_empty() {
-            return run_in_session(command, (session, None), &[], signals, globals).await;
+            // The key stands for the command itself, and must not outlast it.
+            let job = JobCommand { words: command, allows_daemons: true };
+            return run_in_session(job, (session, None), &[], signals, globals).await;
         }
         tokio::select! {
             biased;
