@@ -18,24 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::eventually;
 use crate::harness::{ProcessCluster, STEADY, request_init_shards};
 use crate::process::{NodeProcess, PROGRAM};
-
-/// Runs shell commands in the cluster's directory, against a node. Returns the exit code and all output.
-fn run(cluster: &ProcessCluster, node: usize, script: &str) -> (i32, String) {
-    let mut shell = Command::new("sh");
-    shell
-        .args(["-ec", &format!("exec 2>&1; steadfast() {{ {PROGRAM} \"$@\"; }}\n{script}")])
-        .current_dir(cluster.root.path());
-    let output =
-        shell.env("STEADFAST_ENDPOINTS", cluster.nodes[node].http.to_string()).output().expect("there is a shell");
-    (output.status.code().expect("it has exited"), String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-#[track_caller]
-fn expect(cluster: &ProcessCluster, node: usize, script: &str, (code, words): (i32, &str)) -> String {
-    let (exit, output) = run(cluster, node, script);
-    assert!(exit == code && output.contains(words), "{script}: {exit}\n{output}");
-    output
-}
+use crate::shell::{expect, run};
 
 /// Returns the highest revision, and a fencing token.
 fn fill(cluster: &ProcessCluster) -> [u64; 2] {
@@ -84,7 +67,7 @@ fn start_empty_node(cluster: &mut ProcessCluster, settings: &str) -> usize {
     cluster.nodes.len() - 1
 }
 
-fn start_cluster_of_one(cluster: &mut ProcessCluster, settings: &str) -> usize {
+pub(crate) fn start_cluster_of_one(cluster: &mut ProcessCluster, settings: &str) -> usize {
     let index = start_empty_node(cluster, &format!("{STEADY}{settings}"));
     let node = &cluster.nodes[index];
     eventually("it is bootstrapped", || {
@@ -173,7 +156,7 @@ fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
     expect(
         &cluster,
         1,
-        "steadfast export --token-file token shop -f some.gz; ls -l some.gz; gunzip -c some.gz",
+        "steadfast export --token-file token shop --partial -f some.gz; ls -l some.gz; gunzip -c some.gz",
         (0, "may lack"),
     );
 
@@ -223,12 +206,7 @@ fn survivor_of_a_lost_majority_becomes_a_cluster_that_grows_again_and_refuses_ol
     });
     expect(&cluster, 2, "steadfast cluster recover --data n3", (2, "stop it first"));
     cluster.nodes[2].kill();
-    expect(
-        &cluster,
-        2,
-        "steadfast backup --data n3 --uncommitted -f all; steadfast restore --check all",
-        (0, "users: 1"),
-    );
+    expect(&cluster, 2, "steadfast backup --data n3 -f all; steadfast restore --check all", (0, "users: 1"));
     expect(&cluster, 2, "steadfast cluster recover --data n3 --confirm 12345678", (9, "not confirmed"));
     // A node that hangs still accepts connections.
     let silent = TcpListener::bind(cluster.nodes[0].peer).expect("its node has stopped");
@@ -273,8 +251,8 @@ fn last_copy_with_a_damaged_log_is_saved_up_to_the_damage() {
     }
     cluster.nodes[0].assert_start_fails(&["is damaged", "if this is the last copy"]);
     expect(&cluster, 0, "steadfast backup --data n1 -f all", (9, "save what precedes the damage"));
-    expect(&cluster, 0, "steadfast backup --data n1 --data n2 --uncommitted -f all", (0, "backed up 4 keys"));
-    let (exit, export) = run(&cluster, 0, "steadfast export --data n1 --uncommitted");
+    expect(&cluster, 0, "steadfast backup --data n1 --data n2 -f all", (0, "backed up 4 keys"));
+    let (exit, export) = run(&cluster, 0, "steadfast export --data n1");
     assert!(exit != 0 && export.contains("early") && !export.contains("\"late") && export.contains("LOST"), "{export}");
     let recover = "steadfast cluster recover --data n1 --confirm $(steadfast cluster recover --data n1 --plan -o raw)";
     expect(&cluster, 0, recover, (0, "entries are LOST"));

@@ -79,6 +79,7 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     let listing = Listing { prefix: b"every/".to_vec(), ..Listing::default() };
     let page = client.list(&listing, None).await?;
     println!("{} keys, and more: {}", page.items.len(), page.cursor.is_some());
+    println!("{} of them are not ephemeral", client.list_lasting(&listing, None).await?.items.len());
     println!("{} of them after every/m", client.list_after(&listing, b"every/m").await?.items.len());
 
     let mut watch = client.watch(b"every/", None).await?;
@@ -173,6 +174,7 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
 
     let cache = client.cache(endpoint).await?;
     println!("{} hits, {} misses, {} evicted", cache.hits, cache.misses, cache.evicted);
+    println!("{:?}", client.prefix_totals(endpoint, 0, b"every/").await?);
     println!("{} keys stand out", client.top_keys(endpoint, Rank::Bytes, 5).await?.keys.len());
 
     let (mut backup, mut file) = (client.backup().await?, Vec::new());

@@ -21,23 +21,29 @@ impl Client {
     /// Returns the first page of a listing, or the one after this cursor. Any node merges it from
     /// all leaders.
     pub async fn list(&self, listing: &Listing, cursor: Option<&str>) -> Result<ListAnswer, ClientError> {
-        self.list_page(listing, cursor.map(|cursor| ("cursor", cursor))).await
+        self.list_page(listing, cursor.map(|cursor| ("cursor", cursor)).as_slice()).await
+    }
+
+    /// Does the same, and leaves out ephemeral keys. The node must run 0.7 or later.
+    pub async fn list_lasting(&self, listing: &Listing, cursor: Option<&str>) -> Result<ListAnswer, ClientError> {
+        let parameters = cursor.map(|cursor| ("cursor", cursor)).into_iter().chain([("skip_ephemeral", "true")]);
+        self.list_page(listing, &Vec::from_iter(parameters)).await
     }
 
     /// Returns the first page of the keys that are greater than `key`. A reader of sequential keys that passes the last
     /// one that it has seen misses none.
     pub async fn list_after(&self, listing: &Listing, key: &[u8]) -> Result<ListAnswer, ClientError> {
-        self.list_page(listing, Some(("start64", &to_key64(&[key, b"\0"].concat())))).await
+        self.list_page(listing, &[("start64", &to_key64(&[key, b"\0"].concat()))]).await
     }
 
-    async fn list_page(&self, listing: &Listing, from: Option<(&str, &str)>) -> Result<ListAnswer, ClientError> {
+    async fn list_page(&self, listing: &Listing, parameters: &[(&str, &str)]) -> Result<ListAnswer, ClientError> {
         let mut target = PATH.to_owned();
         append_query_parameter(&mut target, "prefix64", &to_key64(&listing.prefix));
         append_query_parameter(&mut target, "values", if listing.values { "true" } else { "false" });
         if let Some(limit) = listing.limit {
             append_query_parameter(&mut target, "limit", &limit.to_string());
         }
-        if let Some((parameter, value)) = from {
+        for (parameter, value) in parameters {
             append_query_parameter(&mut target, parameter, value);
         }
         self.send(ApiRequest::new(Method::GET, target)).await?.parse_json(false)

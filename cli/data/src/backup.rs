@@ -44,7 +44,7 @@ You must be an administrator. The file is compressed and checksummed, only its o
 appears only once it is whole. `steadfast restore` reads it.
 
 With --data, each shard is as far as its most advanced replica in those directories, which the output
-shows. They are not modified.";
+shows. The directories of a majority have every acknowledged write. They are not modified.";
 
 const PROGRESS_TEMPLATE: &str = "  {bar:20} {pos}/{len} shards  {msg}  {elapsed}";
 
@@ -63,16 +63,12 @@ pub struct BackupFlags {
     key: Option<PathBuf>,
 
     /// Then remove this cluster's backups there that no instant of this past needs, such as 30d
-    #[arg(long, value_name = "DURATION", requires = "to", value_parser = parse_retention)]
+    #[arg(long, value_name = "DURATION", requires = "to", conflicts_with = "file", value_parser = parse_retention)]
     keep: Option<u64>,
 
     /// Read the data directory of a stopped node; repeat for other nodes of the cluster
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
-
-    /// Include entries not known to be committed, which may hold acknowledged writes
-    #[arg(long, requires = "data")]
-    uncommitted: bool,
 }
 
 /// Checks a backup on its way out.
@@ -89,9 +85,6 @@ enum BackupTarget {
 
 impl BackupFlags {
     pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
-        if globals.db.is_some() {
-            return Err(CliError::usage("a backup has all databases", "leave out --db, or use `steadfast export`"));
-        }
         self.to.iter().chain(&self.file).try_for_each(|place| check_place(place))?;
         let writer = BackupWriter::create(&self)?;
         // With `> FILE 2>&1`, a message would become a part of the backup.
@@ -101,9 +94,6 @@ impl BackupFlags {
                 say(text);
             }
         };
-        if self.keep.is_some() && self.to.is_none() {
-            warn("warning: --keep removes nothing with -f; use --to DIRECTORY");
-        }
         let globals = &GlobalCliOptions { show_curl: globals.show_curl && !is_mute, ..globals.clone() };
         let (backup, sources, jobs) = if self.data.is_empty() {
             let client = build_client(globals)?;
@@ -114,7 +104,7 @@ impl BackupFlags {
             });
             (backup, None, jobs.ok())
         } else {
-            let cluster = StoppedCluster::open(&self.data, self.uncommitted)?;
+            let cluster = StoppedCluster::open(&self.data)?;
             let (backup, sources) = back_up_directories(&cluster, writer)?;
             (backup, Some(sources), Some(jobs_of_stopped(&cluster)))
         };

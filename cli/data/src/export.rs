@@ -14,16 +14,12 @@ use steadfast_codec::types::Database;
 use steadfast_sys::clock::{Clock, SystemClock};
 
 use super::stopped::StoppedCluster;
-use crate::environment::say;
 
 /// Bytes of lines that are written at a time.
 const BUFFER_BYTES: usize = 1 << 20;
 
 pub(crate) fn export_offline(export: &ExportCliArgs, db: Option<u8>) -> Result<CliCommandResult, CliError> {
-    if export.server.is_some() {
-        say("warning: --for has no effect with --data, which writes JSON lines and no RDB file");
-    }
-    let cluster = StoppedCluster::open(&export.data, export.uncommitted)?;
+    let cluster = StoppedCluster::open(&export.data)?;
     let mut done = OfflineExportSummary::default();
     export.write_output(|out| {
         let out = BufWriter::with_capacity(BUFFER_BYTES, out);

@@ -1,4 +1,7 @@
 //! Reads the shards of a cluster from the data directories of its stopped nodes.
+//!
+//! Each log is read to its end. A follower learns of a commit after the client has, so its last entries may be
+//! acknowledged writes.
 
 use std::cell::RefCell;
 use std::collections::btree_map::Entry;
@@ -26,7 +29,6 @@ use tempfile::TempDir;
 /// The open data directories of a cluster's stopped nodes. While this value lives, those nodes cannot start.
 pub(super) struct StoppedCluster {
     nodes: Vec<OfflineDataDirectory>,
-    with_uncommitted: bool,
     /// The state of shard 0. `None`: no replica of it can be read.
     pub(super) meta: Option<ShardStateMachine>,
     /// How many entries of shard 0 a damaged log has lost.
@@ -39,7 +41,7 @@ pub(super) struct StoppedCluster {
 
 impl StoppedCluster {
     /// `paths` must not be empty.
-    pub(super) fn open(paths: &[PathBuf], with_uncommitted: bool) -> Result<Self, CliError> {
+    pub(super) fn open(paths: &[PathBuf]) -> Result<Self, CliError> {
         let scratch =
             tempfile::Builder::new().prefix("steadfast-").permissions(PermissionsExt::from_mode(0o700)).tempdir();
         let scratch = scratch.map_err(|error| {
@@ -56,10 +58,9 @@ impl StoppedCluster {
                 "name those of one",
             ));
         }
-        let found = most_advanced_replicas(&nodes, with_uncommitted).map_err(unreadable)?;
+        let found = most_advanced_replicas(&nodes).map_err(unreadable)?;
         let meta = found.get(&ShardId::META).copied();
-        let meta =
-            meta.map(|(group, node)| node.read_replica(group, with_uncommitted)).transpose().map_err(unreadable)?;
+        let meta = meta.map(|(group, node)| node.read_replica(group)).transpose().map_err(unreadable)?;
         let (mut meta, lost) = meta.flatten().map(|read| (read.content.state, read.lost)).unzip();
         if let Some(meta) = &mut meta {
             // A child is begun only once that is decided, whether or not this copy of shard 0 has heard of it.
@@ -70,7 +71,7 @@ impl StoppedCluster {
         }
         let meta_lost_entries = lost.unwrap_or(0);
         let direct_decisions = RefCell::default();
-        Ok(Self { nodes, with_uncommitted, meta, meta_lost_entries, direct_decisions, _scratch: scratch })
+        Ok(Self { nodes, meta, meta_lost_entries, direct_decisions, _scratch: scratch })
     }
 
     pub(super) fn first_node(&self) -> MemberId {
@@ -89,7 +90,7 @@ impl StoppedCluster {
         &self,
         mut visit: impl FnMut(ShardId, ShardStateMachine) -> io::Result<u64>,
     ) -> io::Result<OfflineExportSummary> {
-        let found = most_advanced_replicas(&self.nodes, self.with_uncommitted).map_err(io::Error::other)?;
+        let found = most_advanced_replicas(&self.nodes).map_err(io::Error::other)?;
         let map: Arc<ClusterMap> = self.meta.as_ref().map(|meta| Arc::clone(meta.cluster_map())).unwrap_or_default();
         let unmapped =
             found.keys().copied().filter(|shard| map.running_shard(*shard).is_none() && !map.is_past_shard(*shard));
@@ -119,7 +120,6 @@ impl StoppedCluster {
                 as_of_ms,
                 age_ms: SystemClock.wall_ms().saturating_sub(as_of_ms),
                 uncommitted: read.uncommitted,
-                with_uncommitted: self.with_uncommitted,
                 damaged: read.damaged,
             });
         }
@@ -146,8 +146,8 @@ impl StoppedCluster {
         for (id, home) in Vec::from_iter(state.direct_parts()) {
             let mut decided = self.direct_decisions.borrow_mut();
             if let Entry::Vacant(unread) = decided.entry(home) {
-                let best = most_advanced_replicas(&self.nodes, self.with_uncommitted)?.get(&home).copied();
-                let read = best.map(|(group, node)| node.read_replica(group, self.with_uncommitted)).transpose()?;
+                let best = most_advanced_replicas(&self.nodes)?.get(&home).copied();
+                let read = best.map(|(group, node)| node.read_replica(group)).transpose()?;
                 let ids = read.flatten().map(|it| it.content.state.direct_decisions().keys().copied().collect());
                 unread.insert(ids.unwrap_or_default());
             }
@@ -169,10 +169,10 @@ impl StoppedCluster {
         let as_child = reshard.and_then(|(meta, reshard)| Some((meta, (reshard, reshard.child(shard)?))));
         for node in best.map(|(_, node)| node).into_iter().chain(&self.nodes) {
             let own = best.filter(|(_, its_node)| its_node.path() == node.path());
-            let own = own.map(|(group, _)| node.read_replica(group, self.with_uncommitted)).transpose()?;
+            let own = own.map(|(group, _)| node.read_replica(group)).transpose()?;
             let read = match (own.flatten().filter(has_slots), as_child) {
                 (None, Some((meta, child))) => {
-                    node.read_child(child, meta, |parent| self.finish_direct_parts(parent), self.with_uncommitted)?
+                    node.read_child(child, meta, |parent| self.finish_direct_parts(parent))?
                 }
                 (own, _) => own,
             };

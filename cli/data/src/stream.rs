@@ -123,9 +123,6 @@ impl StreamFlags {
     }
 
     pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
-        if globals.db.is_some() {
-            return Err(CliError::usage("a stream has all databases", "leave out --db"));
-        }
         let has_login = [&self.standby_token_file, &self.standby_ca, &self.standby_cert].iter().any(|it| it.is_some());
         if has_login || self.from_start || self.cut_over {
             return Err(CliError::usage("--to names no standby", "begin its address with http:// or https://"));

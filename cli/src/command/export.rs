@@ -16,7 +16,7 @@ use steadfast_client::api::key::to_key64;
 
 use super::error::CliError;
 use super::read::ConsistencyFlags;
-use super::stderr::{print_stderr, progress_bar};
+use super::stderr::progress_bar;
 use crate::output::CliCommandResult;
 use crate::output::data::KeyCommandOutput;
 use crate::output::escape::JsonLinesWriter;
@@ -39,9 +39,8 @@ no users, functions or settings: for that, see `steadfast backup`. It leaves out
 A complete file ends with the line {\"end\": ..}.
 
 With --data, reads the directories of a cluster's stopped nodes without modifying them.
-For each shard it exports the most up-to-date replica, up to the last
-entry that replica knew was committed, and reports its age. Exits with 10 if the directories lack
-any shard.
+For each shard it exports the most up-to-date replica, and reports its age. Exits with 10 if the
+directories lack any shard.
 
 An RDB file takes an administrator. Redis 7 and later load it, and so does Valkey. What has no form
 there, such as Bloom filters and users, is named, and the exit code is then 10.";
@@ -67,9 +66,9 @@ pub struct ExportCliArgs {
     #[arg(long, value_name = "DIR", conflicts_with = "resume")]
     pub data: Vec<PathBuf>,
 
-    /// Include entries not known to be committed, which may hold acknowledged writes
-    #[arg(long, requires = "data")]
-    pub uncommitted: bool,
+    /// Export the keys that this user may read, even if the prefix may have others
+    #[arg(long, conflicts_with = "data")]
+    partial: bool,
 
     #[command(flatten)]
     reading: ConsistencyFlags,
@@ -79,7 +78,7 @@ pub struct ExportCliArgs {
     pub format: ExportFormat,
 
     /// The server that is to load the RDB file, if hashes have expiring fields
-    #[arg(long = "for", value_name = "SERVER", requires = "format")]
+    #[arg(long = "for", value_name = "SERVER", requires = "format", conflicts_with = "data")]
     pub server: Option<RdbServer>,
 
     /// Put only these slots into the RDB file, such as 0-5460, for a master of Redis Cluster
@@ -193,8 +192,11 @@ impl ExportCliArgs {
         };
         let mut export = client.export_as(&prefix, cursor.as_deref(), consistency).await?;
         let age_ms = export.staleness_ms();
-        if export.is_partial() {
-            print_stderr("warning: this user may not read all keys, so the export may lack some");
+        if export.is_partial() && !self.partial {
+            return Err(CliError::Refused {
+                what: "this user may not read all keys, so the export could lack some".to_owned(),
+                advice: "name a prefix that the user may read, or add --partial to export what it may".to_owned(),
+            });
         }
         let mut sink = match (out, &output) {
             (Some(file), _) => ExportSink { skip_lines: 1, keys, has_cursor: true, ..ExportSink::new(Box::new(file)) },
@@ -455,12 +457,12 @@ mod tests {
     }
 
     #[test]
-    fn export_of_directories_takes_a_server_but_no_slots() {
+    fn export_of_directories_takes_no_server_and_no_slots() {
         let is_taken = |flag: &str| {
             let command = <ExportCliArgs as clap::Args>::augment_args(clap::Command::new("export"));
             command.try_get_matches_from(["export", "--data=n1", flag]).is_ok()
         };
-        assert!(is_taken("--for=redis"));
+        assert!(is_taken("--partial") && !is_taken("--for=redis"));
         assert!(!is_taken("--slots=0-99"));
     }
 

@@ -76,8 +76,6 @@ pub struct OfflineShardSummary {
     pub age_ms: u64,
     /// How many entries the replica's log has beyond the last one that the replica knew to be committed.
     pub uncommitted: u64,
-    /// Whether the keys reflect the uncommitted entries, too.
-    pub with_uncommitted: bool,
     /// What was unreadable, forcing a fallback to older state.
     pub damaged: Vec<String>,
 }
@@ -118,7 +116,7 @@ impl OfflineExportSummary {
     }
 
     pub(super) fn describe_reach(&self) -> String {
-        let (mut said, shards) = (Vec::from_iter(self.damage_warnings()), self.shards.iter());
+        let mut said = Vec::from_iter(self.damage_warnings());
         for UnexportedShard { shard, nodes } in &self.missing {
             let nodes: Vec<_> = nodes.iter().map(|node| format!("n{node}")).collect();
             let nodes = nodes.join(", ");
@@ -127,25 +125,12 @@ impl OfflineExportSummary {
                  {nodes}: add their directories"
             ));
         }
-        let (with, without): (Vec<_>, Vec<_>) =
-            shards.filter(|shard| 0 < shard.uncommitted).partition(|shard| shard.with_uncommitted);
-        let entries = |of: &[&OfflineShardSummary]| match of.iter().map(|shard| shard.uncommitted).sum::<u64>() {
-            1 => "1 later entry".to_owned(),
-            count => format!("{count} later entries"),
-        };
-        if !without.is_empty() {
-            said.push(format!(
-                "all of it was committed; left out: {}, not known to be committed, which may hold \
-                 acknowledged writes: --uncommitted includes them",
-                entries(&without)
-            ));
-        } else if !with.is_empty() {
-            said.push(format!(
-                "{} of it may never have been committed: those writes may have succeeded or failed",
-                entries(&with)
-            ));
-        } else if self.damaged_logs.is_empty() {
-            said.push("all of it was committed, and the logs have no later entries".to_owned());
+        match self.shards.iter().map(|shard| shard.uncommitted).sum::<u64>() {
+            0 if self.damaged_logs.is_empty() => said.push("all of it was committed".to_owned()),
+            0 => {}
+            count => said.push(format!(
+                "it includes the last entries of the logs ({count}), whose writes may have been acknowledged or timed out"
+            )),
         }
         said.push("nodes whose directories were not given may have later writes".to_owned());
         said.join("\n")

@@ -1,6 +1,7 @@
 //! `steadfast restore`: reads a backup twice. The first pass checks it and measures its keys, and the second sends
 //! them. `--check` is the same without the second.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -25,7 +26,6 @@ use self::partial::{KeySelection, PartialRestore, PartialRestoreError};
 use self::room::Footprint;
 use self::transfer::Transfer;
 use super::description::describe;
-use super::namespaces::namespace_warnings;
 use crate::archive::is_in_s3;
 use crate::environment::{build_client, say, wall_ms};
 use crate::load::cluster::TargetCluster;
@@ -125,9 +125,6 @@ pub(super) struct AnalysedBackup {
 
 impl RestoreFlags {
     pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
-        if globals.db.is_some() {
-            return Err(CliError::usage("a restore takes no --db", "--database N restores one database"));
-        }
         if globals.fence.is_some() {
             let advice = "run it without --fence, or with `env -u STEADFAST_FENCE`";
             return Err(CliError::usage("a restore cannot be fenced", advice));
@@ -168,10 +165,11 @@ impl RestoreFlags {
         }
         let mut requested = self.requested(file, Some((self.database, prefix.clone())));
         requested.earlier = requested.find_earlier(&TargetCluster::new(client.clone())).await?;
-        let selection = KeySelection { db: self.database, prefix, if_absent: self.if_absent };
+        let mut selection =
+            KeySelection { db: self.database, prefix, if_absent: self.if_absent, ephemeral: BTreeSet::new() };
         let input =
             self.open(file, requested.earlier.as_ref())?.make_repeatable().map_err(|error| unreadable(file, &error))?;
-        let partial = PartialRestore::plan(&client, &selection, &input).await.map_err(|error| match error {
+        let partial = PartialRestore::plan(&client, &mut selection, &input).await.map_err(|error| match error {
             PartialRestoreError::File(error) => unreadable(file, &error),
             PartialRestoreError::Load(error) => intent::unasked(error),
         })?;
@@ -182,7 +180,7 @@ impl RestoreFlags {
         if !(self.yes && globals.quiet) {
             say(&partial.describe());
         }
-        namespace_warnings(&client, &selection.prefix, true).await?.iter().for_each(|warning| say(warning));
+        partial.namespace_warnings().await?.iter().for_each(|warning| say(warning));
         partial.check(self.allow_eviction)?.iter().for_each(|warning| say(warning));
         if self.check {
             return Ok(partial.plan_as_output());

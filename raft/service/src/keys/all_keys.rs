@@ -254,6 +254,8 @@ impl<'a> KeysHandle<'a> {
         Box::pin(async move {
             self.node.wait_for_supported_release(deadline).await?;
             self.authorize_all_keys(db, &RANDOMKEY)?;
+            // Enough draws list all names.
+            self.node.authorize(|rights| rights.in_db(db).check_access(&CommandPermission::SCAN, [&b""[..]]))?;
             retry_misplaced!(self.node, self.draw_key(db, deadline).await)
         })
     }

@@ -20,6 +20,7 @@ use steadfast_raft::node::api::{
 };
 use steadfast_raft::replica::read::scan::{ListedKey, ScanRequest, ShardScanPage};
 use steadfast_raft::routing::read::ShardKeyScanRequest;
+use steadfast_state::entry::access::UserRights;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
 
@@ -39,8 +40,11 @@ impl<'a> KeysHandle<'a> {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<KeyListPage, RequestError>> {
         Box::pin(async move {
-            let permission = if scan.with_values { CommandPermission::DUMP } else { CommandPermission::SCAN };
-            let mut prefixes = self.permitted_prefixes(&permission, scan.db, &scan.prefix)?;
+            let mut prefixes = self.permitted_prefixes(&CommandPermission::SCAN, scan.db, &scan.prefix)?;
+            if scan.with_values {
+                let readable = self.node.authorize(|rights| listable_with_values(rights, scan.db, &scan.prefix))?;
+                prefixes = readable.unwrap_or(prefixes);
+            }
             let last = prefixes.pop().expect("without a prefix the list is refused");
             prefixes.retain(|prefix| scan.from <= prefix || scan.from.starts_with(prefix));
             for prefix in prefixes {
@@ -58,23 +62,16 @@ impl<'a> KeysHandle<'a> {
     /// Whether the caller may read what all keys with `prefix` hold, in `db` or else in all databases.
     pub fn may_read_all(self, db: Option<Database>, prefix: &[u8]) -> bool {
         let Ok(Some(rights)) = self.node.caller_rights_if_restricted() else { return true };
-        Database::all().filter(|it| db.is_none_or(|db| db == *it)).all(|db| {
-            rights
-                .in_db(db)
-                .permitted_subprefixes(&CommandPermission::DUMP, prefix)
-                .is_ok_and(|parts| parts == [prefix])
-        })
+        let mut dbs = Database::all().filter(|it| db.is_none_or(|db| db == *it));
+        dbs.all(|db| listable_with_values(&rights, db, prefix).is_ok_and(|parts| parts == [prefix]))
     }
 
     /// Returns the next database after `db` in which the caller may read what keys with `prefix` hold.
     pub fn next_readable_db(self, db: Database, prefix: &[u8]) -> Option<Database> {
         // A revoked login is refused by the read that follows.
         let rights = self.node.caller_rights_if_restricted().ok().flatten();
-        Database::all().filter(|next| db < *next).find(|next| {
-            rights
-                .as_ref()
-                .is_none_or(|it| it.in_db(*next).permitted_subprefixes(&CommandPermission::DUMP, prefix).is_ok())
-        })
+        let mut later = Database::all().filter(|next| db < *next);
+        later.find(|next| rights.as_ref().is_none_or(|it| listable_with_values(it, *next, prefix).is_ok()))
     }
 
     /// Returns the parts of `prefix` that the caller may list: at least one, ascending and disjoint.
@@ -184,6 +181,16 @@ impl<'a> KeysHandle<'a> {
         scanned.sort_by_key(|it| it.header.shard);
         Ok(merge_shard_pages(scanned, keys_max))
     }
+}
+
+/// Returns the parts of `prefix` in which a user may both learn names and read values: at least one, ascending and disjoint.
+fn listable_with_values(rights: &UserRights, db: Database, prefix: &[u8]) -> Result<Vec<Bytes>, AccessDenied> {
+    let rights = rights.in_db(db);
+    rights.check_access(&CommandPermission::SCAN, [])?;
+    let readable = rights.permitted_subprefixes(&CommandPermission::DUMP, prefix)?;
+    let parts = readable.into_iter().filter_map(|it| rights.permitted_subprefixes(&CommandPermission::SCAN, it).ok());
+    let parts = Vec::from_iter(parts.flatten().map(Bytes::copy_from_slice));
+    if parts.is_empty() { Err(AccessDenied::Key(CommandPermission::SCAN.name)) } else { Ok(parts) }
 }
 
 /// Returns how many of a page's keys one shard rarely has more than: the mean plus four standard deviations.

@@ -79,9 +79,9 @@ impl OfflineDataDirectory {
         &self.path
     }
 
-    /// Reads a replica, with uncommitted entries if `all`. `None`: no snapshot of the replica is readable.
-    pub fn read_replica(&self, group: GroupId, all: bool) -> Result<Option<OfflineReplica>, NodeStartError> {
-        OfflineReplica::read(&self.snapshots, &self.log, (group, &AppliedReplicaState::default()), all)
+    /// Reads a replica, with its uncommitted entries. `None`: no snapshot of the replica is readable.
+    pub fn read_replica(&self, group: GroupId) -> Result<Option<OfflineReplica>, NodeStartError> {
+        OfflineReplica::read(&self.snapshots, &self.log, (group, &AppliedReplicaState::default()))
             .map_err(to_start_error)
     }
 
@@ -92,14 +92,12 @@ impl OfflineDataDirectory {
         (reshard, child): (&Reshard, &ShardRecord),
         meta: &ShardStateMachine,
         finish_direct_parts: impl Fn(&mut ShardStateMachine) -> Result<(), NodeStartError>,
-        all: bool,
     ) -> Result<Option<OfflineReplica>, NodeStartError> {
         let Some(seal) = reshard.seal() else { return Ok(None) };
-        // A node that has begun a child has applied the seals, whether or not it has noted that they are committed.
         let has_begun = self.log.group_ids().iter().any(|group| reshard.child(group.shard).is_some());
         let (mut states, mut last) = (Vec::new(), None);
         for parent in &reshard.parents {
-            let read = self.read_replica(parent.group, all || has_begun)?;
+            let read = self.read_replica(parent.group)?;
             let Some(mut read) = read.filter(|it| it.content.state.epoch() == parent.epoch) else { return Ok(None) };
             read.content.state.apply_part_if_committed(parent.id(), meta);
             finish_direct_parts(&mut read.content.state)?;
@@ -112,8 +110,7 @@ impl OfflineDataDirectory {
         let Some(first) = draft.first_state().map(|it| first_content_of_child(it, &child.replicas)) else {
             return Ok(None);
         };
-        let read =
-            OfflineReplica::read(&self.snapshots, &self.log, (child.group, &first), all).map_err(to_start_error)?;
+        let read = OfflineReplica::read(&self.snapshots, &self.log, (child.group, &first)).map_err(to_start_error)?;
         Ok(if has_begun { read } else { last.map(|parent| OfflineReplica { content: first, ..parent }) })
     }
 
@@ -138,11 +135,9 @@ impl OfflineDataDirectory {
     }
 }
 
-/// Returns each shard's group, and the node with its most advanced replica: by its last entry if `all`, else by its last
-/// committed one.
+/// Returns each shard's group, and the node whose replica has the latest last entry, as an election would choose it.
 pub fn most_advanced_replicas(
     nodes: &[OfflineDataDirectory],
-    all: bool,
 ) -> Result<BTreeMap<ShardId, (GroupId, &OfflineDataDirectory)>, NodeStartError> {
     let mut best: BTreeMap<ShardId, (GroupId, _, &OfflineDataDirectory)> = BTreeMap::new();
     for node in nodes {
@@ -150,7 +145,7 @@ pub fn most_advanced_replicas(
             node.replica_extents().map_err(|error| directory_io_error(&node.path, "its snapshots", &error))?;
         for (group, ReplicaExtent { committed, last }) in extents {
             let is_intact = node.log_damage().is_none();
-            let reach = if all { (last.max(committed), is_intact, committed) } else { (committed, is_intact, last) };
+            let reach = (last.max(committed), is_intact, committed);
             let before = best.get(&group.shard).map(|(group, reach, _)| (*group, *reach));
             if before < Some((group, reach)) {
                 best.insert(group.shard, (group, reach, node));

@@ -734,7 +734,7 @@ mod tests {
     }
 
     #[test]
-    fn stopped_replica_is_read_up_to_its_committed_entries() {
+    fn stopped_replica_is_read_to_the_end_of_its_log() {
         with_fixture(|bench| async move {
             let log = bench.snapshots.log.clone();
             bench.snapshots.save(content_at(3)).await.expect("there is room");
@@ -749,21 +749,20 @@ mod tests {
             let disk: Arc<dyn Disk> = Arc::new(bench.disk.clone());
             let stored = ReadOnlyWal::open(disk, PathBuf::from("/data/log"), DirectoryId(1));
             let stored = stored.expect("it is whole");
-            let read = |all| {
-                let read = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()), all)
+            let read = || {
+                let read = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()))
                     .expect("the disk answers");
                 let read = read.expect("something can be read");
                 let reach = OfflineReplica::extent(&*bench.store, &stored, GROUP).expect("the disk answers");
                 assert_eq!(read.committed, reach.committed);
                 (read.content.position, read.committed, read.uncommitted, read.damaged.len())
             };
-            assert_eq!(read(false), (Some(position_at(7)), Some(position_at(7)), 2, 0));
-            assert_eq!(read(true), (Some(position_at(9)), Some(position_at(7)), 2, 0));
+            assert_eq!(read(), (Some(position_at(9)), Some(position_at(7)), 2, 0));
             // What Raft has purged is still on disk for the older snapshot.
             bench.corrupt_snapshot(6);
-            assert_eq!(read(false), (Some(position_at(7)), Some(position_at(7)), 2, 1));
+            assert_eq!(read(), (Some(position_at(9)), Some(position_at(7)), 2, 1));
             bench.corrupt_snapshot(3);
-            let none = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()), false)
+            let none = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()))
                 .expect("the disk answers");
             assert!(none.is_none(), "the log has no beginning");
             assert_eq!(bench.snapshot_indexes(), [6, 3], "nothing is removed");

@@ -184,13 +184,12 @@ impl OfflineReplica {
         Ok(ReplicaExtent { committed: status.committed.max(snapshot), last: status.last.max(snapshot) })
     }
 
-    /// Reads a replica, including entries not known to be committed if `all` is set. `None`: its log
-    /// continues from a missing or damaged snapshot. `first` is what its log begins with.
+    /// Reads a replica, including entries not known to be committed. `None`: its log continues from a missing or damaged
+    /// snapshot. `first` is what its log begins with.
     pub(crate) fn read(
         store: &dyn SnapshotStore,
         log: &ReadOnlyWal,
         (group, first): (GroupId, &AppliedReplicaState),
-        all: bool,
     ) -> Result<Option<Self>, ShardRecoveryError> {
         let refuse = |source| ShardRecoveryError::classify(group, source);
         let mut damaged = Vec::new();
@@ -209,7 +208,7 @@ impl OfflineReplica {
             };
             let (after, committed) = (&found.range, found.status.committed.max(start));
             let known = committed.map_or(0, |at| at.index + 1).clamp(after.start, after.end);
-            let (mut next, end) = (after.start, if all { after.end } else { known });
+            let (mut next, end) = (after.start, after.end);
             while next < end {
                 let entries = log.entries(group, &found, next..end);
                 next = content.apply_log_entries(next, entries.map_err(refuse)?).map_err(refuse)?;

@@ -37,13 +37,14 @@ use super::response::{HttpHandlerResult, json_response};
 
 /// Bytes of JSON that a key takes beside key and value.
 const ITEM_BYTES: usize = 128;
-const KNOWN_PARAMETERS: [QueryParam; 10] = [
+const KNOWN_PARAMETERS: [QueryParam; 11] = [
     QueryParam::Consistency,
     QueryParam::Cursor,
     QueryParam::Db,
     QueryParam::Limit,
     QueryParam::Prefix,
     QueryParam::Prefix64,
+    QueryParam::SkipEphemeral,
     QueryParam::Start,
     QueryParam::Start64,
     QueryParam::Timeout,
@@ -145,9 +146,9 @@ fn parse_list_request(
     let keys_max = query.get(QueryParam::Limit).map(parse_limit).transpose()?;
     let most = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
     let with_values = query.parse_bool_param(QueryParam::Values)?;
-    let keys_max = keys_max.unwrap_or(most);
+    let (keys_max, skips_ephemeral) = (keys_max.unwrap_or(most), query.parse_bool_param(QueryParam::SkipEphemeral)?);
     Ok((
-        ScanRequest { db, from: Bytes::new(), prefix, keys_max, bytes_max: 0, with_values, skips_ephemeral: false },
+        ScanRequest { db, from: Bytes::new(), prefix, keys_max, bytes_max: 0, with_values, skips_ephemeral },
         cursor,
         timeout,
     ))

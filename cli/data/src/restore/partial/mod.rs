@@ -3,7 +3,7 @@
 //! The keys that the backup lacks are deleted first, to make room. Each of the others is then replaced at one instant.
 //! Clients can write meanwhile, and readers may see keys of both states until the end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -18,10 +18,12 @@ use steadfast_client::api::key::from_key64;
 use steadfast_client::exit::Exit;
 use steadfast_client::list::Listing;
 use steadfast_client::{Client, ClientError};
-use steadfast_codec::types::{Database, Key, LogTime, Slot};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Slot};
 use steadfast_state::commands::following::staging::is_staging_key;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::machine::StoredKeyValue;
+use steadfast_state::rules::Rule;
 
 use self::budgets::Budgets;
 pub(super) use self::plan::KeySelection;
@@ -34,6 +36,7 @@ use super::loader::{KeyLoader, staging_key_in};
 use crate::archive::name::format_instant;
 use crate::environment::{random_number, say, wall_ms};
 use crate::load::cluster::{BatchSender, LoadError, TargetCluster};
+use crate::namespaces::namespace_warnings;
 
 mod budgets;
 mod plan;
@@ -66,10 +69,19 @@ impl From<ClientError> for PartialRestoreError {
 impl<'a> PartialRestore<'a> {
     pub(super) async fn plan(
         client: &'a Client,
-        selection: &'a KeySelection,
+        selection: &'a mut KeySelection,
         input: &'a RepeatableInput,
     ) -> Result<Self, PartialRestoreError> {
-        let mut keys = list_keys(client, selection).await?;
+        let release = ReleaseVersion::parse(&client.version().await?.version);
+        let tells_ephemeral = release.is_some_and(|it| it.has(Feature::ListsOfLastingKeys));
+        let mut keys = list_keys(client, selection, tells_ephemeral).await?;
+        if tells_ephemeral {
+            // A key that a client creates in between is left alone too, as if that came after the restore.
+            selection.ephemeral = BTreeSet::from_iter(list_keys(client, selection, false).await?);
+            for lasting in &keys {
+                selection.ephemeral.remove(lasting);
+            }
+        }
         let cluster = TargetCluster::new(client.clone());
         let cluster = cluster.check_release_if_administrator().await?.then_some(cluster);
         let check = async |needs| client.check_restore(&CheckRestoreRequest { backup: 0, needs }).await;
@@ -110,6 +122,12 @@ impl<'a> PartialRestore<'a> {
 
     pub(super) fn describe(&self) -> String {
         self.plan.describe(self.selection)
+    }
+
+    pub(super) async fn namespace_warnings(&self) -> Result<Vec<String>, ClientError> {
+        let release = self.cluster.as_ref().and(self.plan.budgets.release);
+        let keeps_deadlines = release.is_some_and(|it| Rule::RestoredKeysKeepDeadlines.holds_in(it));
+        namespace_warnings(self.client, &self.selection.prefix, !keeps_deadlines).await
     }
 
     pub(super) fn plan_as_output(&self) -> BackupOutput {
@@ -297,14 +315,18 @@ impl<'a> PartialRestore<'a> {
     }
 }
 
-async fn list_keys(client: &Client, selection: &KeySelection) -> Result<Vec<Key>, ClientError> {
+async fn list_keys(client: &Client, selection: &KeySelection, only_lasting: bool) -> Result<Vec<Key>, ClientError> {
     let mut keys = Vec::new();
     let listing = Listing { prefix: selection.prefix.clone(), ..Listing::default() };
     for db in Database::all().filter(|it| selection.db.is_none_or(|db| db == it.number())) {
         let client = client.clone().with_db(db.number());
         let mut cursor = None;
         loop {
-            let page = client.list(&listing, cursor.as_deref()).await?;
+            let page = if only_lasting {
+                client.list_lasting(&listing, cursor.as_deref()).await?
+            } else {
+                client.list(&listing, cursor.as_deref()).await?
+            };
             for item in page.items {
                 let name = item.key.map(String::into_bytes).or_else(|| from_key64(item.key64?.as_bytes()));
                 keys.extend(name.filter(|it| !is_staging_key(it)).and_then(|name| Key::new(db, name.into()).ok()));

@@ -27,6 +27,8 @@ pub(in crate::restore) struct KeySelection {
     pub(in crate::restore) prefix: Vec<u8>,
     /// Whether the keys that the cluster has stay as they are.
     pub(in crate::restore) if_absent: bool,
+    /// The cluster's ephemeral keys. They are left alone: their sessions live, and would not be told.
+    pub(in crate::restore) ephemeral: BTreeSet<Key>,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +62,7 @@ impl KeySelection {
         self.db.is_none_or(|db| db == stored.db().number())
             && stored.key().starts_with(&self.prefix)
             && stored.exists_at(now)
+            && (self.ephemeral.is_empty() || !self.ephemeral.contains(&stored.to_key()))
     }
 }
 
