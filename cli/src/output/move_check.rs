@@ -50,6 +50,11 @@ impl MoveFinding {
         self.verdict == MoveVerdict::Gap
     }
 
+    /// Returns the name by which a gap is accepted.
+    pub fn topic(&self) -> &'static str {
+        self.topic
+    }
+
     /// Returns a gap or a risk as a warning of a command that goes on.
     pub fn as_warning(&self) -> Option<String> {
         let next = self.next.as_ref().filter(|_| self.is_gap() || self.verdict == MoveVerdict::Risk)?;

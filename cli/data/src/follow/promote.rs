@@ -15,7 +15,7 @@ use super::handover::successor_in;
 use super::replayer::{Ending, Replayer, TAKING_OVER};
 use super::standby::apply_staged;
 use crate::environment::{build_client, say, wall_ms};
-use crate::load::cluster::{LoadError, TargetCluster};
+use crate::load::cluster::TargetCluster;
 
 /// How long a mark may take to arrive. It is also the usual time between two.
 const MARK_TIME: Duration = Duration::from_secs(3);
@@ -111,13 +111,14 @@ async fn wait_for_source(
     Ok(note.is_source_gone.then_some(seen.position))
 }
 
-/// Waits for a mark that was set after this command began, which only the second from now certainly was.
+/// Waits for the marks that are on their way. Only the second from now was certainly set after this command began, and
+/// so shows that the source still serves.
 async fn wait_for_last_writes(
     cluster: &TargetCluster,
     mut seen: Checkpoint,
     note: ReplicatorNote,
     quiet: bool,
-) -> Result<(), LoadError> {
+) -> Result<(), CliError> {
     if seen.as_of_ms.is_some_and(|at_ms| at_ms.saturating_add(SILENT_SOURCE_MS) < wall_ms()) {
         return Ok(());
     }
@@ -126,13 +127,14 @@ async fn wait_for_last_writes(
     }
     let time = note.mark_interval_ms.map_or(MARK_TIME, Duration::from_millis) + MARK_TIME;
     for _ in 0..2 {
-        let Some(next) = cluster.wait_for_mark(&seen, time).await? else {
-            say("warning: the stream brings no new mark");
-            break;
-        };
+        let Some(next) = cluster.wait_for_mark(&seen, time).await? else { return Ok(()) };
         seen = next;
     }
-    Ok(())
+    Err(CliError::Refused {
+        what: format!("{} still runs and sends its changes, so both clusters would take writes", seen.source),
+        advice: "`steadfast stream --to STANDBY --cut-over` closes it first, and loses nothing; --force leaves it open"
+            .to_owned(),
+    })
 }
 
 /// Refuses to lose more than a standby always does, which is the writes after its last mark.

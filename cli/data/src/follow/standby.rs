@@ -89,11 +89,8 @@ pub(super) struct ClusterPair {
 
 impl ClusterPair {
     pub(super) async fn connect(flags: &StreamFlags, globals: &GlobalCliOptions) -> Result<Self, CliError> {
-        if globals.db.is_some() || flags.key.is_some() || flags.keep.is_some() {
-            return Err(CliError::usage(
-                "a standby has all databases, and no files",
-                "leave out --db, --key and --keep",
-            ));
+        if flags.key.is_some() || flags.keep.is_some() {
+            return Err(CliError::usage("a standby has no files", "leave out --key and --keep"));
         }
         let own_or = |own: &Option<PathBuf>, usual: &Option<PathBuf>| own.clone().or_else(|| usual.clone());
         let source = build_client(globals)?;

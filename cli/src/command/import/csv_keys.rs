@@ -1,12 +1,13 @@
 //! Reads keys from CSV, as spreadsheets and databases write it.
 //!
 //! A table has either a header row or exactly two columns, key and value. Ambiguous input is
-//! rejected, with the header line that would resolve it. A title above the header, and columns with other names, are
-//! left out and reported.
+//! rejected, with the header line that would resolve it. A title above the header is left out and reported. So is a column with
+//! another name, but only if the user has named it: it may hold what changes the keys, such as their TTL.
 
 use std::io::{self, BufRead, Chain, Read};
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
+use steadfast_client::api::DATABASES;
 use steadfast_client::api::bulk::Line;
 use steadfast_client::api::units::parse_ms;
 
@@ -18,7 +19,7 @@ const DELIMITERS: &[u8] = b",;\t";
 const SAMPLE_ROWS: usize = 100;
 const HEADER: &str = "add a header line: key,value";
 /// What columns may be called. Those without a name are left out.
-const COLUMN_NAMES: [&str; 8] = ["key", "value", "key64", "value64", "ttl", "ttl_ms", "expires_at_ms", ""];
+const COLUMN_NAMES: [&str; 9] = ["key", "value", "key64", "value64", "ttl", "ttl_ms", "expires_at_ms", "db", ""];
 /// Stands for the name of a column that is left out.
 const OTHER_COLUMN: &str = "other";
 /// What a spreadsheet's last row may be called.
@@ -47,8 +48,10 @@ struct CsvDialect {
     columns: Vec<String>,
     has_header: bool,
     trims_spaces: bool,
-    /// What is left out, in words.
-    left_out: Vec<String>,
+    /// The lines above the header.
+    title_lines: Vec<u64>,
+    /// The names of the columns that are left out, as they are written.
+    other_columns: Vec<String>,
 }
 
 /// A row used to detect the dialect, with its line number.
@@ -148,6 +151,14 @@ impl<R: BufRead> CsvKeyReader<R> {
         self.dialect.has_header
     }
 
+    pub(super) fn has_databases(&self) -> bool {
+        self.dialect.columns.iter().any(|it| it == "db")
+    }
+
+    pub(super) fn other_columns(&self) -> &[String] {
+        &self.dialect.other_columns
+    }
+
     /// Returns what was left out of the rows read so far, and what perhaps should have been.
     pub(super) fn remarks(&self) -> Vec<String> {
         let sum = self.sum_row.iter().map(|(line, key)| {
@@ -155,7 +166,8 @@ impl<R: BufRead> CsvKeyReader<R> {
                 "ends with the key {key:?} on line {line}, which was imported; delete it if it is a spreadsheet's sum"
             )
         });
-        self.dialect.left_out.iter().map(|what| format!("has {what}, which was left out")).chain(sum).collect()
+        let titles = self.dialect.title_lines.iter();
+        titles.map(|line| format!("has a title on line {line}, which was left out")).chain(sum).collect()
     }
 
     /// Returns the next key, and on which line it begins.
@@ -214,6 +226,11 @@ fn set_column_value(line: &mut Line, name: &str, text: &str) -> Result<(), Strin
         _ if name == OTHER_COLUMN || text.trim().is_empty() => {}
         "key64" => line.key64 = Some(text.trim().to_owned()),
         "value64" => line.value64 = Some(text.trim().to_owned()),
+        "ttl" | "ttl_ms" if line.ttl_ms.is_some() => return Err("it has both ttl and ttl_ms".to_owned()),
+        "db" => {
+            let db = text.trim().parse().ok().filter(|db| *db < DATABASES);
+            line.db = db.ok_or_else(|| format!("db is not a number from 0 to {}: {text}", DATABASES - 1))?;
+        }
         "ttl" => {
             line.ttl_ms = Some(parse_ms(text.trim()).map_err(|error| error.to_string())?);
         }
@@ -278,8 +295,8 @@ impl CsvDialect {
                      line at the top";
                 return Err(ImportParseError::new(*line, why, fix));
             }
-            let mut left_out: Vec<_> = above.iter().map(|(line, _)| format!("a title on line {line}")).collect();
-            let columns = column_names(*line, names, &mut left_out)?;
+            let mut other_columns = Vec::new();
+            let columns = column_names(*line, names, &mut other_columns)?;
             let trims_spaces = names.iter().any(|name| name.trim() != name);
             return Ok(Self {
                 delimiter: *delimiter,
@@ -287,7 +304,8 @@ impl CsvDialect {
                 columns,
                 has_header: true,
                 trims_spaces,
-                left_out,
+                title_lines: above.iter().map(|(line, _)| *line).collect(),
+                other_columns,
             });
         }
         let first = samples.iter().find_map(|(_, rows)| rows.get(skip).filter(|it| has_only_known_column_names(&it.1)));
@@ -328,7 +346,8 @@ impl CsvDialect {
             return Err(ImportParseError::new(1 + skip_rows as u64, why, fix));
         }
         let columns = vec!["key".to_owned(), "value".to_owned()];
-        Ok(Self { delimiter, skip_rows, columns, has_header: false, trims_spaces: false, left_out: Vec::new() })
+        let (title_lines, other_columns) = Default::default();
+        Ok(Self { delimiter, skip_rows, columns, has_header: false, trims_spaces: false, title_lines, other_columns })
     }
 }
 
@@ -369,7 +388,7 @@ fn column_names(line: u64, header: &[String], left_out: &mut Vec<String>) -> Res
     for written in header.iter().map(|name| name.trim()) {
         let name = written.to_lowercase();
         if !COLUMN_NAMES.contains(&name.as_str()) {
-            left_out.push(format!("the column {written:?}"));
+            left_out.push(written.to_owned());
             names.push(OTHER_COLUMN.to_owned());
         } else if name.is_empty() || !names.contains(&name) {
             names.push(name);

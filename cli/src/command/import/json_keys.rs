@@ -179,14 +179,19 @@ impl JsonImportRecord {
         }
         let ttl = ttl.map(|ttl| parse_ms(&ttl)).transpose().map_err(|error| error.to_string())?;
         let (key, value) = (key.map(|text| text.0), value.map(|text| text.0));
+        if ttl.is_some() && ttl_ms.is_some() {
+            return Err("it has both ttl and ttl_ms".to_owned());
+        }
         let ttl_ms = ttl_ms.or(ttl);
         Ok(Some(Line { key, key64, db, value, value64, ttl_ms, expires_at_ms, ..Line::default() }))
     }
 }
 
-/// Filters of jq: the objects of a file that has an array or lines, and the fields of [`JsonImportRecord`] that are stored.
+/// A filter of jq: the objects of a file that has an array or lines.
 const EACH_OBJECT: &str = "arrays[], objects";
-const KNOWN_FIELDS: &str = "{key, key64, db, value, value64, ttl, ttl_ms, expires_in_ms, expires_at_ms}";
+/// No command is advised: one that drops all unknown fields would drop a type or an expiry time too.
+const UNKNOWN_FIELD_FIX: &str = "rename the field if it is one of those, as a TTL or an expiry time would be, and remove it \
+                                 if it says nothing of the key. All values become strings: for other types, import an RDB file";
 const GENERAL_FIX: &str = "an object is {\"key\": \"..\", \"value\": \"..\"}; correct the file and import it again";
 
 /// Explains what is wrong with the object at the start of `text`, and how to fix it.
@@ -212,7 +217,7 @@ fn explain_json_error(line: u64, error: &serde_json::Error, text: &[u8]) -> Impo
     } else if !has("key") && !has("key64") {
         format!("if the field names are the keys, use {}; otherwise {GENERAL_FIX}", command("to_entries[]"))
     } else if why.starts_with("unknown field") {
-        format!("{} drops unknown fields", command(&format!("{KNOWN_FIELDS} | del(.[] | nulls)")))
+        UNKNOWN_FIELD_FIX.to_owned()
     } else if needs_conversion {
         format!("{} converts values to strings", command("(.value | values) |= tostring"))
     } else {

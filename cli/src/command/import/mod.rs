@@ -60,7 +60,8 @@ Examples:
   zstdcat all.ndjson.zst | steadfast import -
 
 Existing keys are overwritten unless --if-absent is given. Keys keep their original expiry time, and
-expired keys are skipped. A warning says if the cluster evicted keys to make room.
+expired keys are skipped. The import stops before the cluster would evict keys to make room, unless
+--allow-eviction is given. Any node of a Redis Cluster stands for all its masters.
 
 If the server takes writes during the import, each key that exists throughout is imported as
 of some moment, and concurrent changes may be missed. Either stop the writers and import again, or
@@ -83,6 +84,7 @@ const FILE_BAR_TEMPLATE: &str =
 const SERVER_BAR_TEMPLATE: &str = "  [{bar:30}] {human_pos}/{human_len} keys  {per_sec}  {eta}";
 
 #[derive(Clone, Debug, Default, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct ImportCliArgs {
     /// The file to import, or - for standard input
     #[arg(value_name = "FILE|-", required_unless_present = "from")]
@@ -91,7 +93,7 @@ pub struct ImportCliArgs {
     /// Import from this server: redis://HOST:PORT or rediss://, optionally with USER:PASSWORD@ and
     /// /DATABASE (only that one, into database 0), unix:///PATH, or memcached://HOST:PORT, optionally
     /// with USER:PASSWORD@
-    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "partial"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "ignored_columns"])]
     from: Option<String>,
 
     /// Resume an interrupted import of this file or server
@@ -106,9 +108,17 @@ pub struct ImportCliArgs {
     #[arg(long)]
     if_absent: bool,
 
-    /// Import the readable part of a truncated or damaged file
+    /// Import what can be had of a truncated or damaged file, a replica without its master, or an old memcached
     #[arg(long)]
     partial: bool,
+
+    /// Leave out this column of a CSV file; repeatable
+    #[arg(long = "ignore-column", value_name = "NAME")]
+    ignored_columns: Vec<String>,
+
+    /// Go on although the cluster evicts keys to make room, which may be imported ones
+    #[arg(long)]
+    allow_eviction: bool,
 
     #[arg(skip)]
     db: Option<u8>,
@@ -186,6 +196,12 @@ impl ImportCliArgs {
         quiet: bool,
     ) -> Result<CliCommandResult, CliError> {
         let mut server = RedisServerScanner::connect(url)?;
+        if server.is_cut_off && !self.partial {
+            return Err(CliError::Refused {
+                what: format!("{} is a replica that has lost its master, so its keys may be old", server.name),
+                advice: "import from the master; if that is gone, add --partial".to_owned(),
+            });
+        }
         server.check_merges_no_keys(self.db)?;
         let now = ImportCheckpoint { place: Some(server.start_position()), ..self.first_checkpoint(client).await? };
         let keeper = ImportCheckpointFile::new(&checkpoint_name_for_server(&server.name), now);
@@ -195,9 +211,8 @@ impl ImportCliArgs {
         keeper.check_writable()?;
         let bar = progress_bar(SERVER_BAR_TEMPLATE, quiet);
         bar.set_length(server.estimated_keys);
-        server.resume_from(place.unwrap_or_default(), bar.clone());
+        server.resume_from(place.unwrap_or_default(), bar.clone())?;
         let mut source = ImportSource::from_redis_server(server, lines);
-        print_source_caveat(&source, quiet);
         self.send_remaining_lines(client, &mut source, &bar, &keeper).await
     }
 
@@ -215,10 +230,20 @@ impl ImportCliArgs {
             keeper.load_checkpoint_or_start_new(server.name(), self.resume)?;
         let key_list = name.with_added_extension("keys");
         let mut server = server.into_reader(&key_list, self.resume)?;
+        if server.list.may_be_incomplete && !self.partial {
+            // The next import overwrites a leftover.
+            fs::remove_file(key_list).ok();
+            return Err(CliError::Refused {
+                what: format!(
+                    "{} is too old to list its hash table, so keys that are in use may be missed",
+                    server.name()
+                ),
+                advice: "stop its clients, and add --partial".to_owned(),
+            });
+        }
         let bar = progress_bar(SERVER_BAR_TEMPLATE, quiet);
         server.resume_from(lines, skipped.unwrap_or_default(), bar.clone())?;
         let mut source = ImportSource::from_memcached_server(server, lines);
-        print_source_caveat(&source, quiet);
         // Also an import that stops at its first key can be resumed.
         keeper.save(&mut source, lines)?;
         let imported = self.send_remaining_lines(client, &mut source, &bar, &keeper).await;
@@ -246,6 +271,7 @@ impl ImportCliArgs {
             return Err(CliError::usage(what, advice));
         }
         let mut source = ImportSource::new(bytes, name)?;
+        source.check_columns(&self.ignored_columns)?;
         source.refuse_merged_keys(self.db);
         print_source_caveat(&source, quiet);
         self.send_remaining_lines(client, &mut source, &ProgressBar::hidden(), &ImportCheckpointFile::disabled()).await
@@ -264,6 +290,7 @@ impl ImportCliArgs {
         bar.set_length(file_bytes);
         bar.set_prefix("checking  ");
         let mut source = ImportSource::new(bar.wrap_read(file.try_clone().map_err(unreadable)?), &name)?;
+        source.check_columns(&self.ignored_columns)?;
         source.refuse_merged_keys(self.db);
         let checksum = validate_and_sum_lines(&mut source)?;
         if !source.is_export() {
@@ -309,6 +336,9 @@ impl ImportCliArgs {
                 break;
             }
             source.check_goes_to(self.db)?;
+            if !self.allow_eviction {
+                evictions::check_room(client, &part, all.lines).await?;
+            }
             let is_continued = source.may_continue_collection(self.partial);
             place = ImportPart { continues: place.is_continued, is_continued, ..place };
             let sent = Box::pin(sender.send(part.into(), first_line..=source.lines_read, place)).await;
@@ -355,9 +385,12 @@ impl ImportCliArgs {
         let loaded = libraries.load(client, self.if_absent, &mut skipped).await;
         let libraries = loaded.map_err(|error| CliError::Import { error, lines: all.lines })?;
         keeper.remove();
-        // Also with --quiet: keys that were reported as imported may be gone.
         if let Some(evicted) = evictions::wait_for_new_eviction_warning(client, evicted_before.as_ref()).await {
-            print_stderr(&evicted.to_string());
+            if self.allow_eviction {
+                print_stderr(&evicted.to_string());
+            } else {
+                skipped.add_other("the keys that the cluster has evicted to make room", evicted.what.as_bytes());
+            }
         }
         Ok(CliCommandResult::Keys(KeyCommandOutput::Imported(all, libraries, skipped)))
     }

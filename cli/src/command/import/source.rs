@@ -154,22 +154,25 @@ impl ImportSource {
         {
             return Some("has no header: the first column is read as keys, the second as values");
         }
-        if let ImportFormatReader::Server(server) = &self.input
-            && server.is_cluster_node
-        {
-            return Some("is a cluster node and has only some of the keys: import from each master");
-        }
-        if let ImportFormatReader::Server(server) = &self.input
-            && server.is_cut_off
-        {
-            return Some("is a replica that has lost its master, so its keys may be old: import from the master");
-        }
-        if let ImportFormatReader::Memcached(server) = &self.input
-            && server.list.may_be_incomplete
-        {
-            return Some("is too old to list its hash table, so keys that are in use may be missed");
-        }
         None
+    }
+
+    /// Refuses a table with a column that an import does not know, unless it is `ignored`.
+    pub(super) fn check_columns(&self, ignored: &[String]) -> Result<(), CliError> {
+        let ImportFormatReader::Csv(table) = &self.input else { return Ok(()) };
+        let is_ignored = |name: &&String| ignored.iter().any(|it| it.trim().to_lowercase() == name.to_lowercase());
+        let unknown = Vec::from_iter(table.other_columns().iter().filter(|name| !is_ignored(name)));
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let names = Vec::from_iter(unknown.iter().map(|name| format!("{name:?}"))).join(", ");
+        let advice = "the columns are key, value, ttl (such as 60s), ttl_ms, expires_at_ms and db; rename it, or leave it \
+                      out with --ignore-column NAME";
+        Err(unusable_source_error(
+            &self.name,
+            &format!("it has a column that an import does not know: {names}"),
+            advice,
+        ))
     }
 
     /// Given that everything up to `lines` is imported, returns the line and server position to
@@ -201,7 +204,7 @@ impl ImportSource {
 
     /// Makes reading fail at a key that would replace one of another database, if database 0 goes to `db`.
     pub(super) fn refuse_merged_keys(&mut self, db: Option<u8>) {
-        let has_databases = !matches!(self.input, ImportFormatReader::Csv(_));
+        let has_databases = !matches!(&self.input, ImportFormatReader::Csv(table) if !table.has_databases());
         self.merged = MergedDatabases::new(db.filter(|_| has_databases));
     }
 

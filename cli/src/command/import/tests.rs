@@ -88,7 +88,7 @@ fn import_reads_json_objects_in_any_layout() {
     assert_rejected("{\"key\": \"a\", \"value\": \"1\"}\n{\"key\": \"b\", \"val", &["it: line 2: EOF"]);
     assert_rejected("[{\"key\": \"a\", \"value\": \"1\"},\n", &["line 2", "its array is not closed"]);
     assert_rejected("{\"key\": \"a\",\n\"value\": 1.50}", &["line 2", "floating point", "tostring"]);
-    assert_rejected("{\"key\": \"a\", \"value\": \"1\", \"owner\": 1}", &["line 1", "`owner`", "drops unknown fields"]);
+    assert_rejected("{\"key\": \"a\", \"value\": \"1\", \"owner\": 1}", &["line 1", "`owner`", "rename the field"]);
     assert_rejected("{\"a\": \"1\", \"b\": \"2\"}", &["line 1", "to_entries[]"]);
     assert_rejected("\n{\"key\": \"a\"}", &["line 2", "it has no value"]);
     assert_rejected("{\"key\": \"\", \"value\": \"1\"}", &["line 1", "its key is empty"]);
@@ -294,14 +294,14 @@ fn import_says_how_to_make_lines_of_a_reformatted_export() {
 }
 
 #[test]
-fn csv_says_which_title_and_columns_it_leaves_out_and_which_key_may_be_a_sum() {
+fn csv_says_which_title_it_leaves_out_and_which_key_may_be_a_sum() {
     let text = "My prices,,\n\nkey,value,Remarks\na,1,cheap\nTotal,1,\n";
     let (mut source, mut lines) = (source_from_bytes(text.as_bytes()).unwrap(), Vec::new());
     while source.append_next_line(&mut lines).unwrap() {}
     let lines = String::from_utf8(lines).unwrap();
     assert!(lines.contains(KEY) && !lines.contains("cheap"), "{lines}");
     let remarks = source.remarks_on_table().join("\n");
-    for part in ["a title on line 1", "the column \"Remarks\"", "the key \"Total\" on line 5"] {
+    for part in ["a title on line 1", "the key \"Total\" on line 5"] {
         assert!(remarks.contains(part), "{remarks}");
     }
 }

@@ -5,9 +5,9 @@
 //! moment without such a job. Two things show that there may be one:
 //!
 //! - The master's stream has a recent pop. Unlike its statistics, the stream lacks the pops that found nothing.
-//! - A client's last pop was a blocking one and may have found a job, however long ago, and it has not asked for the next.
+//! - A client's last pop may have found a job, however long ago, and it has not asked for the next.
 //!
-//! Only a blocking pop shows that a Redis has such consumers at all. The others also serve to shorten a list.
+//! The stream shows an `SPOP` as an ordinary removal. So any call of it counts as one that has found a job.
 
 #![expect(clippy::disallowed_methods, reason = "a real Redis lives in real time, and these threads may block")]
 
@@ -24,12 +24,12 @@ use steadfast_backup::checkpoint::StreamPosition;
 use super::command::read_command;
 use super::control::SourceServer;
 use super::link::{Link, SharedLink};
-use super::source::{Master, QUESTION_TIMEOUT, RedisSource, unexpected};
+use super::source::{Info, Master, QUESTION_TIMEOUT, RedisSource, unexpected};
 
 /// How long a consumer gets to record a job, if nothing shows whether it has.
 pub(super) const RECORDING_TIME: Duration = Duration::from_secs(10);
 /// The commands that take a job which is then stored nowhere. Their blocking forms begin with a `b`.
-const POPS: [&str; 6] = ["lmpop", "lpop", "rpop", "zmpop", "zpopmax", "zpopmin"];
+const POPS: [&str; 7] = ["lmpop", "lpop", "rpop", "spop", "zmpop", "zpopmax", "zpopmin"];
 /// The commands by which a script keeps the job that it has popped.
 const STORES: [&str; 8] = ["hmset", "hset", "lpush", "rpush", "sadd", "set", "xadd", "zadd"];
 /// How the name ends of the sorted set to which Celery adds each job that it has popped.
@@ -48,6 +48,8 @@ pub(super) struct ConsumerWatch {
     jobs: Arc<Mutex<TakenJobs>>,
     /// The ids of the clients that may have a job.
     busy: BTreeSet<String>,
+    /// The master's statistics of `SPOP` at the last look.
+    set_pops: Option<String>,
 }
 
 /// Why a job may be lost if a master took no more writes.
@@ -80,12 +82,12 @@ pub(super) fn is_pop(name: &str) -> bool {
     POPS.contains(&name.trim_start_matches('b'))
 }
 
-pub(super) fn is_blocking_pop(name: &str) -> bool {
-    name.starts_with('b') && is_pop(name)
+fn set_pops_in(statistics: &Info) -> Option<String> {
+    statistics.get("cmdstat_spop").map(str::to_owned)
 }
 
 impl ConsumerWatch {
-    /// `index` is the master's place among all. `None`: nobody has run a blocking pop there.
+    /// `index` is the master's place among all. `None`: nobody has run a pop there.
     pub(super) fn start(
         source: &RedisSource,
         (index, master): (usize, &Master),
@@ -94,7 +96,8 @@ impl ConsumerWatch {
         // The statistics may have been reset.
         let clients = server.list_clients("normal")?;
         let mut last_commands = clients.split_whitespace().filter_map(|field| field.strip_prefix("cmd="));
-        if !last_commands.any(is_blocking_pop) && !server.info("commandstats")?.called_commands().any(is_blocking_pop) {
+        let statistics = server.info("commandstats")?;
+        if !last_commands.any(is_pop) && !statistics.called_commands().any(is_pop) {
             return Ok(None);
         }
         let mut busy = BTreeSet::new();
@@ -116,13 +119,18 @@ impl ConsumerWatch {
                 jobs.offset = offset;
             }
         });
-        Ok(Some(Self { link, jobs, busy }))
+        Ok(Some(Self { link, jobs, busy, set_pops: set_pops_in(&statistics) }))
     }
 
     /// Returns why a job may be lost if the master took no more writes. Only in a pause does `None` stay true.
     pub(super) fn find_risk(&mut self, server: &mut SourceServer) -> io::Result<Option<RiskToJobs>> {
         // In this order, so that the stream has each pop that the list shows.
         let clients = server.list_clients("normal")?;
+        let set_pops = set_pops_in(&server.info("commandstats")?);
+        if set_pops != self.set_pops {
+            self.set_pops = set_pops;
+            self.jobs.lock().add_unrecorded(Instant::now());
+        }
         let offset = server.info("replication")?.number("master_repl_offset").ok_or_else(|| unexpected("INFO"))?;
         let (name, deadline) = (&server.url.name, Instant::now() + QUESTION_TIMEOUT);
         while self.jobs.lock().offset < offset {
@@ -207,9 +215,7 @@ fn update_busy_clients(busy: &mut BTreeSet<String>, clients: &str, quiet_time: D
         let field = |name: &str| client.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
         let is_busy = if is_pop(field("cmd=")) {
             let idle_time = field("idle=").parse().map_or(Duration::MAX, Duration::from_secs);
-            is_blocking_pop(field("cmd="))
-                && !field("flags=").contains('b')
-                && quiet_time < idle_time.saturating_add(IDLE_TIME_ERROR)
+            !field("flags=").contains('b') && quiet_time < idle_time.saturating_add(IDLE_TIME_ERROR)
         } else {
             before.contains(field("id="))
         };
@@ -233,7 +239,9 @@ mod tests {
             ("id=7 idle=0 flags=N db=0 cmd=hgetall", true),
             ("id=7 idle=0 flags=b db=0 cmd=hset", true),
             ("id=7 idle=0 flags=b db=0 cmd=brpop", false),
-            ("id=7 idle=60 flags=N db=0 cmd=lpop", false),
+            ("id=7 idle=60 flags=N db=0 cmd=lpop", true),
+            ("id=7 idle=0 flags=N db=0 cmd=lpop", false),
+            ("id=7 idle=60 flags=N db=0 cmd=spop", true),
             ("id=7 idle=9 flags=N db=0 cmd=blpop", true),
             ("id=7 idle=5 flags=N db=0 cmd=blpop", false),
             ("id=7 idle=60 flags=N db=0 cmd=brpoplpush", false),

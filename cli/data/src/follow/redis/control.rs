@@ -31,7 +31,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct SourceServer {
     pub(super) url: RedisUrl,
     connection: Option<RedisSourceConnection>,
-    /// The process that has first answered. Its address may lead elsewhere after the switch, and a restart ends its
+    /// The process that has first answered. Its address may lead elsewhere after the switch, and a restart may end its
     /// ban.
     run_id: Option<String>,
 }
@@ -109,6 +109,11 @@ impl SourceServer {
             self.ask(&["CONFIG", "SET", LAG_SETTING, "10"])?;
         }
         Ok(())
+    }
+
+    /// Writes the server's settings to its file, so that a write ban outlasts a restart.
+    pub(super) fn save_settings(&mut self) -> io::Result<()> {
+        self.ask(&["CONFIG", "REWRITE"]).map(drop)
     }
 
     /// Returns the replicas that a failover could make masters. A replicator has no port.

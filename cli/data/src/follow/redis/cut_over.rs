@@ -5,7 +5,7 @@
 //!   wait until the consumers of queues have no job       writers go on; if they keep some, it is refused
 //!   pause | catch up | compare the rest, and the counts  writers wait; a failure only ends the pause
 //!   ban writes | catch up | take the checkpoint          neither side takes writes
-//!   open the cluster | switch | disconnect the clients | end the pause
+//!   open the cluster | save the ban | switch | disconnect the clients | end the pause
 //! ```
 //!
 //! Only the [write ban](super::control) keeps writes from being lost, and nothing here lifts it. So both sides never
@@ -36,6 +36,7 @@ use tokio::runtime::Handle;
 use super::compare::{Comparison, calls_that_repair, scan};
 use super::consumers::{ConsumerWatch, RECORDING_TIME, RiskToJobs};
 use super::control::{Pause, SourceServer, WITHOUT_CUT_OVER, WRITE_BAN_SETTING};
+use super::move_check::{REPLICAS, RESTART, RESTART_ADVICE};
 use super::session::replace_libraries;
 use super::source::{Info, Master, RedisSource};
 use crate::environment::say;
@@ -78,6 +79,8 @@ pub(super) struct CutOver {
     pub(super) had_write_ban: bool,
     /// Whether to refuse rather than risk a job that a consumer has popped.
     pub(super) spares_jobs: bool,
+    /// The topics of the gaps that the operator has accepted.
+    pub(super) accepted_gaps: Vec<String>,
     /// Set once this process's replicator has failed.
     pub(super) is_cancelled: Arc<AtomicBool>,
 }
@@ -112,6 +115,7 @@ impl CutOver {
         // A source that refuses writes already gains nothing by a refusal.
         if !had_write_ban {
             self.check_room().map_err(failed)?;
+            self.save_settings(&mut masters).map_err(failed)?;
         }
         let sentinels_limit = self.pause_limit_of_sentinels(&mut masters).map_err(failed)?;
         let limit = sentinels_limit.unwrap_or(PAUSE_MAX).min(PAUSE_MAX);
@@ -142,6 +146,31 @@ impl CutOver {
 
     fn opened(self, paused: Duration) -> BackupOutput {
         BackupOutput::Opened { source: self.name, as_of_ms: None, paused_ms: Some(duration_to_ms(paused)) }
+    }
+
+    /// Turns a failure into a refusal, unless its gap is accepted. Returns whether there was none.
+    fn refuse_unless_accepted(&self, done: io::Result<()>, gap: &str, effect: &str, advice: &str) -> io::Result<bool> {
+        let Err(error) = done else { return Ok(true) };
+        if self.accepted_gaps.iter().any(|it| it.eq_ignore_ascii_case(gap)) {
+            return Ok(false);
+        }
+        let (why, advice) = (format!("{effect}: {error}"), format!("{advice}, and add --accept {gap}"));
+        Err(io::Error::other(AdvisedRefusal { why, advice }))
+    }
+
+    fn judge_replica(&self, done: io::Result<()>) -> io::Result<bool> {
+        let effect = "a replica would take writes if it became a master";
+        self.refuse_unless_accepted(done, REPLICAS, effect, "stop that replica, now or after the cut-over")
+    }
+
+    fn save_settings(&self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
+        let effect = "Redis would take writes again after a restart";
+        for master in masters {
+            for server in [&mut master.server].into_iter().chain(&mut master.replicas) {
+                self.refuse_unless_accepted(server.save_settings(), RESTART, effect, RESTART_ADVICE)?;
+            }
+        }
+        Ok(())
     }
 
     fn check_not_cancelled(&self) -> io::Result<()> {
@@ -181,6 +210,7 @@ impl CutOver {
     }
 
     fn connect(&mut self) -> io::Result<Vec<ConnectedMaster>> {
+        let masters = self.source.masters()?;
         let connect_to = |master: Master| {
             let mut server = SourceServer::new(master.url.clone());
             let info = server.info("default")?;
@@ -206,11 +236,15 @@ impl CutOver {
                     error
                 }
             })?;
-            let mut replicas = server.replicas()?;
-            replicas.retain_mut(|replica| replica.check_replicates(&info).inspect_err(warn_of_open_replica).is_ok());
+            let mut replicas = Vec::new();
+            for mut replica in server.replicas()? {
+                if self.judge_replica(replica.check_replicates(&info))? {
+                    replicas.push(replica);
+                }
+            }
             Ok(ConnectedMaster { master, server, replicas, differing: Vec::new(), replicas_wanted, consumers: None })
         };
-        self.source.masters()?.into_iter().map(connect_to).collect()
+        masters.into_iter().map(connect_to).collect()
     }
 
     /// A cluster that follows a cache borrows memory for any keys. Once it is open, it does only for those that it may evict.
@@ -430,7 +464,7 @@ impl CutOver {
     fn hand_over(&mut self, masters: &mut [ConnectedMaster]) -> io::Result<()> {
         masters.iter_mut().try_for_each(|master| master.server.ban_writes(self.write_ban))?;
         for replica in masters.iter_mut().flat_map(|master| &mut master.replicas) {
-            drop(replica.ban_writes(self.write_ban).inspect_err(warn_of_open_replica));
+            self.judge_replica(replica.ban_writes(self.write_ban))?;
         }
         // The pause may have ended before that, or another server have become a master.
         self.check_masters_are(masters)?;
@@ -440,8 +474,11 @@ impl CutOver {
         self.runtime.block_on(self.cluster.end(0)).map_err(io::Error::other)
     }
 
-    /// Runs the operator's command, and closes the source's connections, so that clients look up the address again.
+    /// Makes the ban last, runs the operator's command, and closes the source's connections, so that clients look up the
+    /// address again.
     fn move_clients(&self, masters: &mut [ConnectedMaster]) -> Result<(), CliError> {
+        // The clients have no store until they have moved, so a failure is told only afterwards.
+        let saved = self.save_settings(masters);
         let switched = self.switch.iter().try_for_each(|command| run_switch(command, masters));
         let moved = switched.and_then(|()| {
             masters.iter_mut().try_for_each(|master| master.server.disconnect_clients())?;
@@ -451,6 +488,12 @@ impl CutOver {
             what: format!("the clients may not have moved: {error}"),
             state: "the cluster has all data and takes writes, and the source refuses them".to_owned(),
             advice: "fix the cause and repeat the command, or point the clients at the cluster by hand".to_owned(),
+            exit: Exit::Unexpected,
+        })?;
+        saved.map_err(|error| CliError::Failed {
+            what: error.to_string(),
+            state: "the cluster has all data and takes writes, and the source refuses them for now".to_owned(),
+            advice: "run `CONFIG REWRITE` there, or see to it that Redis is not started again".to_owned(),
             exit: Exit::Unexpected,
         })
     }
@@ -489,10 +532,6 @@ fn compare_again(comparison: &mut Comparison, masters: &mut [ConnectedMaster]) -
         *differing = comparison.differing(server, std::mem::take(differing))?;
     }
     Ok(())
-}
-
-fn warn_of_open_replica(error: &io::Error) {
-    say(&format!("warning: a replica would take writes if it became a master, so stop it after the cut-over: {error}"));
 }
 
 fn pause_too_short(limit: Duration) -> io::Error {

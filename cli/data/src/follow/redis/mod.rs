@@ -16,6 +16,7 @@ use steadfast_cli::command::redis_source::{RedisUrl, certificate_advice};
 use steadfast_cli::command::{CliError, GlobalCliOptions};
 use steadfast_cli::output::CliCommandResult;
 use steadfast_cli::output::backup::BackupOutput;
+use steadfast_cli::output::escape::escape_line;
 use steadfast_cli::output::move_check::MoveFinding;
 use steadfast_client::Client;
 use steadfast_client::exit::Exit;
@@ -27,7 +28,7 @@ use tokio::time::sleep;
 use self::control::{SourceServer, UNNAMED_WRITE_BAN, WRITE_BAN_SETTING, write_ban_for};
 use self::cut_over::CutOver;
 use self::error::{FollowError, RIGHTS};
-use self::move_check::SourceFacts;
+use self::move_check::{ACCEPTABLE_GAPS, SourceFacts};
 use self::session::FollowSession;
 use self::source::{Master, RedisSource};
 use super::replayer::Replayer;
@@ -67,8 +68,9 @@ RDB file, and changes that wait, are kept in TMPDIR.
 
 A cut-over compares all keys, pauses the source's writers, catches up, makes the source refuse writes,
 opens the cluster, and disconnects the source's clients. It copies lists and streams that differ anew;
-if other keys differ, it only ends the pause. It is refused while a consumer of a queue may have a job
-that it has popped and not yet recorded. If it is interrupted, repeat it.";
+if other keys differ, it only ends the pause. It is refused at each gap of --dry-run that --accept does not
+name, and while a consumer of a queue may have a job that it has popped and not yet recorded. If it is
+interrupted, repeat it.";
 
 /// With `--resync`, so many copies in a row may be lost again within [`LASTING_COPY_TIME`].
 const BRIEF_COPIES_MAX: u32 = 5;
@@ -99,12 +101,24 @@ pub struct FollowFlags {
     cut_over: bool,
 
     /// A shell command that points clients at the cluster, run once it takes writes and before they are disconnected
-    #[arg(long, value_name = "COMMAND", requires = "cut_over")]
+    #[arg(long, value_name = "COMMAND", requires = "cut_over", conflicts_with = "from_start")]
     switch: Option<String>,
 
     /// Cut over even if a job that a consumer has just popped may be lost
-    #[arg(long, requires = "cut_over")]
+    #[arg(long, requires = "cut_over", conflicts_with = "from_start")]
     ignore_consumers: bool,
+
+    /// Cut over in spite of these gaps, as --dry-run names them
+    #[arg(
+        long,
+        value_name = "GAPS",
+        value_delimiter = ',',
+        value_parser = ACCEPTABLE_GAPS,
+        ignore_case = true,
+        requires = "cut_over",
+        conflicts_with = "from_start"
+    )]
+    accept: Vec<String>,
 
     /// Only check the move: logins, TLS, eviction, notifications, room, commands, and what a cut-over needs
     #[arg(long)]
@@ -114,10 +128,7 @@ pub struct FollowFlags {
 impl FollowFlags {
     pub(crate) async fn run(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let url = RedisUrl::parse(&self.url)?;
-        if self.from_start && self.switch.is_some() {
-            say("warning: --switch has no effect with --from-start; give it to the later --cut-over");
-        }
-        if globals.db.is_some() || url.database.is_some_and(|db| 0 < db) {
+        if url.database.is_some_and(|db| 0 < db) {
             return Err(CliError::usage(
                 "a replicator copies all databases",
                 "leave out the database, or use `steadfast import`",
@@ -146,6 +157,7 @@ impl FollowFlags {
             had_write_ban: write_bans.iter().any(Option::is_some),
             // Where all writes are refused already, no consumer can record its job any more.
             spares_jobs: !self.ignore_consumers && write_bans.iter().any(Option::is_none),
+            accepted_gaps: self.accept.clone(),
             is_cancelled: Arc::default(),
         };
         let is_ban_for_us = write_bans.iter().all(|it| *it == Some(cut_over.write_ban));
@@ -171,7 +183,7 @@ impl FollowFlags {
                 what: format!("{} has been cut over to {which} cluster, and refuses writes", url.name),
                 advice: format!(
                     "disable this command's service, and point any remaining clients at the cluster that has taken over. \
-                     To move that Redis again, run `CONFIG SET {WRITE_BAN_SETTING} 0` there"
+                     To move that Redis again, run `CONFIG SET {WRITE_BAN_SETTING} 0` and `CONFIG REWRITE` there"
                 ),
             });
         }
@@ -229,7 +241,9 @@ impl FollowFlags {
             return Err(CliError::Refused { what, advice });
         }
         // A replicator that resumes must hurry, before the source forgets its changes.
-        if seen.is_none() || is_new_cut_over {
+        if is_new_cut_over {
+            self.refuse_gaps(&compare(client, masters).await?)?;
+        } else if seen.is_none() {
             match compare(client, masters).await {
                 Ok(findings) => findings.iter().filter_map(MoveFinding::as_warning).for_each(|warning| say(&warning)),
                 Err(error) => say(&format!("warning: the move cannot be checked: {error}")),
@@ -239,6 +253,26 @@ impl FollowFlags {
             namespace_warnings(client, b"", false).await?.iter().for_each(|warning| say(warning));
         }
         Ok(())
+    }
+
+    /// The gaps that cannot be accepted stop the cut-over by themselves.
+    fn refuse_gaps(&self, findings: &[MoveFinding]) -> Result<(), CliError> {
+        let is_accepted = |topic: &str| self.accept.iter().any(|it| it.eq_ignore_ascii_case(topic));
+        let gaps = findings.iter().filter(|it| it.is_gap() && ACCEPTABLE_GAPS.contains(&it.topic()));
+        let gaps = Vec::from_iter(gaps.filter(|it| !is_accepted(it.topic())));
+        if gaps.is_empty() {
+            return Ok(());
+        }
+        let mut topics = Vec::from_iter(gaps.iter().map(|it| it.topic()));
+        topics.dedup();
+        let lines = gaps.iter().map(|it| {
+            let [what, next] = [&it.what, it.next.as_ref().unwrap_or(&it.what)].map(|it| escape_line(it.as_bytes()));
+            format!("\n    {}: {what}\n      fix: {next}", it.topic())
+        });
+        Err(CliError::Refused {
+            what: format!("the move has gaps, and Redis serves as before:{}", String::from_iter(lines)),
+            advice: format!("close them, and repeat the command; or go on with --accept {}", topics.join(",")),
+        })
     }
 
     fn check_switch(&self) -> Result<Option<MoveFinding>, CliError> {

@@ -15,7 +15,7 @@ use steadfast_client::{Client, ClientError};
 use steadfast_service::admin::follow::NodeMemoryParts;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
 
-use super::consumers::{is_blocking_pop, is_pop};
+use super::consumers::is_pop;
 use super::control::WITHOUT_CUT_OVER;
 use super::source::{Info, Master, ask, connect, field_of};
 use crate::load::cluster::TargetCluster;
@@ -61,6 +61,16 @@ const OPERATORS_COMMANDS: [&str; 22] = [
     "slowlog",
     "sync",
 ];
+
+/// The topics of the gaps that a cut-over goes on with only if they are accepted.
+pub(super) const ACCEPTABLE_GAPS: [&str; 9] =
+    ["logins", "port", "TLS", "eviction", "notifications", "room", "commands", RESTART, REPLICAS];
+/// The gap of a Redis that would forget its write ban.
+pub(super) const RESTART: &str = "restart";
+/// The gap of a replica whose writes cannot be banned.
+pub(super) const REPLICAS: &str = "replicas";
+pub(super) const RESTART_ADVICE: &str =
+    "give Redis a configuration file that it may write; or see to it that Redis is not started again";
 
 /// What the masters say of themselves. They are taken to have the settings of the first.
 #[derive(Debug)]
@@ -117,6 +127,10 @@ impl SourceFacts {
         let nodes = TargetCluster::new(client.clone()).memory_parts().await.unwrap_or_default();
         let mut findings = self.compare(&request.logins, &target, &nodes);
         findings.push(self.judge_cut_over());
+        if self.infos.iter().any(|it| it.get("config_file") == Some("")) {
+            let what = "Redis has no configuration file, so it would take writes again after a restart";
+            findings.push(MoveFinding::gap(RESTART, what, RESTART_ADVICE));
+        }
         findings.extend(judge_consumers(&request.commands));
         Ok(findings)
     }
@@ -360,15 +374,10 @@ fn judge_commands(target: &MoveTarget) -> MoveFinding {
 /// Says that a cut-over may have to wait for consumers, while there is time to plan their stop.
 fn judge_consumers(commands: &[String]) -> Option<MoveFinding> {
     let pops = Vec::from_iter(commands.iter().map(String::as_str).filter(|name| is_pop(name))).join(", ");
-    let risk = if commands.iter().any(|name| is_blocking_pop(name)) {
-        "is refused while a popped job may be unrecorded"
-    } else {
-        "cannot tell whether those take jobs that are yet to be recorded"
-    };
     (!pops.is_empty()).then(|| {
         MoveFinding::risk(
             "consumers",
-            format!("Redis has run {pops}, and a cut-over {risk}"),
+            format!("Redis has run {pops}, and a cut-over is refused while a popped job may be unrecorded"),
             "stop the workers of queues for the cut-over; the producers may go on",
         )
     })

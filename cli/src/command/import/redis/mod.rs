@@ -11,6 +11,7 @@ mod collection;
 pub mod connection;
 mod key;
 pub(super) mod libraries;
+pub mod masters;
 pub(super) mod rdb;
 pub(super) mod server;
 #[cfg(test)]

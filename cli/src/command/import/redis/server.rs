@@ -1,4 +1,4 @@
-//! Reads a live Redis server with `SCAN`, page by page.
+//! Reads a live Redis server with `SCAN`, page by page, or the masters of a Redis Cluster one after the other.
 //!
 //! Nothing is written. A key's value and TTL are read in one transaction, so they are consistent.
 //! Values are measured before they are fetched, which bounds memory on both sides.
@@ -20,6 +20,7 @@ use super::connection::{
 };
 use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::libraries::{LIBRARIES_BYTES_MAX, SourceLibraries};
+use super::masters::{Master, cluster_masters};
 use super::rdb::decode_dumped_collection;
 use crate::command::error::CliError;
 use crate::command::import::limits::TTL_MS_MAX;
@@ -44,11 +45,13 @@ enum RedisImportFetchMethod {
 pub(crate) struct RedisServerScanner {
     pub(crate) name: String,
     connection: RedisSourceConnection,
-    /// The server's run id: scan order changes with a restart.
+    /// The run ids of all servers: scan order changes with a restart.
     run_id: String,
     pub(crate) estimated_keys: u64,
-    /// Whether the server is a cluster node, and so has only some of the keys.
-    pub(crate) is_cluster_node: bool,
+    /// The masters of a Redis Cluster, as the import has found them. Empty: the server has all keys.
+    masters: Vec<Master>,
+    /// The index of the master that is being scanned.
+    master: usize,
     /// Whether the server is a replica without a link to its master.
     pub(crate) is_cut_off: bool,
     /// The command for a key's expiry time, or its TTL on older servers.
@@ -79,6 +82,8 @@ pub(crate) struct RedisServerScanner {
 pub(crate) struct RedisScanPosition {
     run: String,
     #[serde(default)]
+    master: usize,
+    #[serde(default)]
     database: u64,
     cursor: String,
     /// What was left out before this position.
@@ -98,9 +103,56 @@ impl RedisScanPosition {
 impl RedisServerScanner {
     pub(crate) fn connect(typed: &str) -> Result<Self, CliError> {
         let address = RedisUrl::parse(typed)?;
+        let (mut named, is_cluster_node) = Self::connect_to(&address)?;
+        if !is_cluster_node {
+            return Ok(named);
+        }
+        let masters = named.ask_for_masters(&address)?;
+        let mut all = Self::connect_to(&masters[0].url)?.0;
+        for master in &masters[1..] {
+            let other = Self::connect_to(&master.url)?.0;
+            all.run_id += &other.run_id;
+            all.estimated_keys += other.estimated_keys;
+        }
+        Ok(Self { name: address.name, masters, ..all })
+    }
+
+    /// Returns the masters of the Redis Cluster that the connected server at `address` is in.
+    fn ask_for_masters(&mut self, address: &RedisUrl) -> Result<Vec<Master>, CliError> {
+        let reply = self.connection.ask(&[b"CLUSTER", b"SLOTS"]).map_err(|it| server_io_error(&self.name, &it))?;
+        cluster_masters(address, &reply).ok_or_else(|| {
+            let what = format!("{} is in a Redis Cluster, and does not name a master for each slot", address.name);
+            CliError::usage(what, "check `redis-cli CLUSTER SLOTS` with this login, or import each master's RDB file")
+        })
+    }
+
+    /// Goes on with the master at `index` of a Redis Cluster.
+    fn turn_to_master(&mut self, index: usize) -> Result<(), CliError> {
+        let Self { connection, databases, cursor, expiry_command, .. } = Self::connect_to(&self.masters[index].url)?.0;
+        (self.connection, self.databases, self.cursor, self.expiry_command) =
+            (connection, databases, cursor, expiry_command);
+        self.master = index;
+        Ok(())
+    }
+
+    /// Fails if keys may have moved to a master that had been scanned, from one that had not.
+    fn check_slots_have_stayed(&mut self) -> Result<(), CliError> {
+        let Some(last) = self.masters.last().map(|it| it.url.clone()) else { return Ok(()) };
+        if self.ask_for_masters(&last)? == self.masters {
+            return Ok(());
+        }
+        Err(CliError::TruncatedExport {
+            what: format!("the slots or masters of {} have changed during the import", self.name),
+            state: "the keys read so far are imported, but those that have moved may be missing".to_owned(),
+            advice: "import again from the start, once the Redis Cluster is at rest".to_owned(),
+        })
+    }
+
+    /// Connects to one server, and returns whether that is a node of a Redis Cluster.
+    fn connect_to(address: &RedisUrl) -> Result<(Self, bool), CliError> {
         let failed = |error| server_io_error(&address.name, &error);
-        let mut connection = RedisSourceConnection::open(&address).map_err(failed)?;
-        auth_and_select_database(&mut connection, &address)?;
+        let mut connection = RedisSourceConnection::open(address).map_err(failed)?;
+        auth_and_select_database(&mut connection, address)?;
         let mut questions = Vec::new();
         encode_command(&mut questions, &[b"INFO"]);
         encode_command(&mut questions, &[b"PEXPIRETIME", b"steadfast"]);
@@ -116,7 +168,8 @@ impl RedisServerScanner {
             connection,
             run_id: told("run_id:").unwrap_or_default().to_owned(),
             estimated_keys: 0,
-            is_cluster_node: told("cluster_enabled:") == Some("1"),
+            masters: Vec::new(),
+            master: 0,
             is_cut_off: told("master_link_status:") == Some("down"),
             expiry_command: if tells_when { b"PEXPIRETIME" } else { b"PTTL" },
             bar: ProgressBar::hidden(),
@@ -133,7 +186,7 @@ impl RedisServerScanner {
         };
         let key_counts = info.lines().filter_map(parse_keyspace_info_line).collect();
         server.choose_databases(address.database, told("run_id:").map(|_| key_counts)).map_err(failed)?;
-        Ok(server)
+        Ok((server, told("cluster_enabled:") == Some("1")))
     }
 
     /// Lists the databases to scan: the one that is named, those with keys, or all if `INFO` has no counts.
@@ -186,11 +239,14 @@ impl RedisServerScanner {
     pub(crate) fn start_position(&self) -> RedisScanPosition {
         let (database, cursor) = (self.databases.front().copied().unwrap_or(0), self.cursor.clone());
         let (left, imported) = (self.skipped.clone(), self.imported.clone());
-        RedisScanPosition { run: self.run_id.clone(), database, cursor, left, imported }
+        RedisScanPosition { run: self.run_id.clone(), master: self.master, database, cursor, left, imported }
     }
 
     /// Resumes from a position, showing progress on `bar`.
-    pub(crate) fn resume_from(&mut self, place: RedisScanPosition, bar: ProgressBar) {
+    pub(crate) fn resume_from(&mut self, place: RedisScanPosition, bar: ProgressBar) -> Result<(), CliError> {
+        if 0 < place.master && place.master < self.masters.len() {
+            self.turn_to_master(place.master)?;
+        }
         self.databases.retain(|database| place.database <= *database);
         // Its database may have been emptied since.
         if self.databases.front() == Some(&place.database) {
@@ -199,6 +255,7 @@ impl RedisServerScanner {
         self.skipped = place.left;
         self.imported = place.imported;
         self.bar = bar;
+        Ok(())
     }
 
     /// Fetches the function libraries.
@@ -260,8 +317,10 @@ impl RedisServerScanner {
                 let place = self.start_position();
                 self.scan_page_and_queue_by_type(&place).map_err(|error| server_io_error(&self.name, &error))?;
                 self.pages.push_back((lines, place));
+            } else if self.master + 1 < self.masters.len() {
+                self.turn_to_master(self.master + 1)?;
             } else {
-                return Ok(None);
+                return self.check_slots_have_stayed().map(|()| None);
             }
         }
     }

@@ -321,7 +321,7 @@ fn import_from_live_redis_reads_each_database_and_resumes_in_one() {
     let place = server.resume_position(1).unwrap();
     drop(server);
     let mut resumed = RedisServerScanner::connect(&url).unwrap();
-    resumed.resume_from(place, ProgressBar::hidden());
+    resumed.resume_from(place, ProgressBar::hidden()).unwrap();
     assert_eq!(scan_all_lines(&mut resumed, 1), lines[1..]);
     drop(resumed);
     assert_eq!(scan_all_lines(&mut RedisServerScanner::connect(&format!("{url}/5")).unwrap(), 0), lines[..1]);
@@ -337,7 +337,7 @@ fn import_from_live_redis_that_resumes_within_a_page_repeats_no_key() {
     for imported in 0..=4 {
         let mut server = RedisServerScanner::connect(&url).unwrap();
         let from = place.unwrap_or_else(|| server.start_position());
-        server.resume_from(from, ProgressBar::hidden());
+        server.resume_from(from, ProgressBar::hidden()).unwrap();
         assert_eq!(scan_all_lines(&mut server, imported).len() as u64, 4 - imported);
         place = server.resume_position(imported + 1);
     }
@@ -460,7 +460,7 @@ fn import_from_live_redis_scans_in_pages_and_resumes_from_one() {
     let mut server = RedisServerScanner::connect(&url).expect("it serves");
     assert_eq!((server.estimated_keys, server.name.contains("secret")), (7, false));
     let begin = server.start_position();
-    server.resume_from(begin, ProgressBar::hidden());
+    server.resume_from(begin, ProgressBar::hidden()).unwrap();
     let read = scan_all_lines(&mut server, 0);
     let long = "v".repeat(1 << 20);
     let last = format!("{{\"key\":\"c\",\"value\":\"{long}\",\"expires_at_ms\":4102444800000}}");
@@ -486,7 +486,7 @@ fn import_from_live_redis_scans_in_pages_and_resumes_from_one() {
         again.start_position().has_same_server_run_id(&place)
             && !again.start_position().has_same_server_run_id(&RedisScanPosition::default())
     );
-    again.resume_from(place, ProgressBar::hidden());
+    again.resume_from(place, ProgressBar::hidden()).unwrap();
     assert!(scan_all_lines(&mut again, 1) == read[1..]);
     assert!(*again.skipped_keys() == left, "all that was left out is known again, once");
     drop(again);
@@ -510,9 +510,9 @@ fn import_from_live_redis_is_refused_if_two_keys_would_become_one() {
 }
 
 #[test]
-fn import_from_a_replica_without_its_master_says_so() {
+fn import_notices_a_replica_without_its_master() {
     let (url, serving) = spawn_mock_redis(Vec::new(), true, 1);
-    let caveat = ImportSource::from_redis_server(RedisServerScanner::connect(&url).unwrap(), 0).source_caveat();
+    let is_cut_off = RedisServerScanner::connect(&url).unwrap().is_cut_off;
     serving.join().unwrap();
-    assert!(caveat.is_some_and(|it| it.contains("replica")), "{caveat:?}");
+    assert!(is_cut_off);
 }

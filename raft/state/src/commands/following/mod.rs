@@ -173,7 +173,7 @@ const NAME: CommandSpec = CommandSpec {
             let content = edit.get(&staging).ok_or(STAGING_KEY_IS_GONE)?.content();
             edit.set_event_name("DEL").remove(&staging);
             if !if_absent || edit.get(&key).is_none() {
-                edit.set_event_name("RESTORE").put_content(&key, content, deadline);
+                edit.set_event_name("RESTORE").restore(|edit| edit.put_content(&key, content, deadline));
             }
             Ok(RedisReply::Done)
         })

@@ -66,7 +66,7 @@ impl KeyPatch {
     pub(super) fn apply(self, key: &Key, edit: &mut KeyspaceWriteView<'_>) -> Result<(), Failure> {
         edit.set_event_name("RESTORE");
         match self.change {
-            ContentChange::Value(value) => edit.put_new_string(key, &value, self.deadline),
+            ContentChange::Value(value) => edit.restore(|edit| edit.put_new_string(key, &value, self.deadline)),
             ContentChange::Items { form, is_new, edits } => {
                 // The patch before may have removed the last item, and the key with it.
                 let before = match edit.get(key).filter(|_| !is_new) {
@@ -76,7 +76,7 @@ impl KeyPatch {
                     None => Collection::for_form(form),
                 };
                 let edited = before.and_then(|it| it.edited(&edits, edit.release())).ok_or(MISMATCH)?;
-                edit.put_content(key, KeyContent::Collection(edited), self.deadline);
+                edit.restore(|edit| edit.put_content(key, KeyContent::Collection(edited), self.deadline));
             }
         }
         Ok(())
