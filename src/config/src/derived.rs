@@ -30,7 +30,7 @@ pub struct RedisTimeout {
 
 impl Default for RedisTimeout {
     fn default() -> Self {
-        Self { duration: limits::REDIS_TIMEOUT_DEFAULT, closes_connection: false }
+        Self { duration: limits::REDIS_TIMEOUT_DEFAULT, closes_connection: true }
     }
 }
 

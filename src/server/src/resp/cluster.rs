@@ -52,6 +52,8 @@ struct ShownGroup {
 pub(super) struct RedisClusterTopology {
     groups: Vec<ShownGroup>,
     epoch: u64,
+    /// Whether this node has lost its majority, and so serves no slot.
+    is_cut_off: bool,
 }
 
 /// What a node is to the clients of a port.
@@ -95,7 +97,7 @@ impl RedisClusterTopology {
             let mut members = members.into_iter();
             Some(ShownGroup { master: members.next()?, replicas: members.collect(), slots: group.slots.clone() })
         });
-        Self { groups: shown.collect(), epoch: routing.epoch.0 + groups.version }
+        Self { groups: shown.collect(), epoch: routing.epoch.0 + groups.version, is_cut_off }
     }
 
     pub(super) fn own_role(&self) -> RedisRole {
@@ -182,11 +184,12 @@ impl RedisClusterTopology {
 
     pub(super) fn cluster_info_text(&self) -> String {
         let slots: u64 = self.groups.iter().map(|group| group.slots.count()).sum();
-        let state = if slots == u64::from(Slot::COUNT) { "ok" } else { "fail" };
+        let (served, failed) = if self.is_cut_off { (0, slots) } else { (slots, 0) };
+        let state = if served == u64::from(Slot::COUNT) { "ok" } else { "fail" };
         let (nodes, size) = (self.groups.iter().flat_map(ShownGroup::nodes).count(), self.groups.len());
         format!(
-            "cluster_state:{state}\r\ncluster_slots_assigned:{slots}\r\ncluster_slots_ok:{slots}\r\n\
-             cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{nodes}\r\n\
+            "cluster_state:{state}\r\ncluster_slots_assigned:{slots}\r\ncluster_slots_ok:{served}\r\n\
+             cluster_slots_pfail:0\r\ncluster_slots_fail:{failed}\r\ncluster_known_nodes:{nodes}\r\n\
              cluster_size:{size}\r\ncluster_current_epoch:{}\r\n",
             self.epoch
         )

@@ -57,7 +57,7 @@ pub(crate) fn open_wire<'a, S: AsyncRead + Unpin>(
     let stream = CountedStream { stream, counters: &port.traffic };
     let read_ahead_bytes = Arc::default();
     let stream = ReadAheadStream::new(stream, port.capacity.new_backlog_reservation(), Arc::clone(&read_ahead_bytes));
-    BufferedRedisConnection::new(stream, Arc::clone(client), held, port.timeout.closes_connection, read_ahead_bytes)
+    BufferedRedisConnection::new(stream, Arc::clone(client), held, read_ahead_bytes)
 }
 
 /// Serves a client until it leaves. Each iteration runs the commands that have arrived, or else waits for more.
@@ -107,7 +107,7 @@ where
             if wire.replies.has_timed_out && !session.allows_stale_reads && port.sends_clients_away() {
                 wire.client.close_gracefully();
             }
-            wire.unmask_errors_if_pipeline_ends(parser.is_idle()).await;
+            wire.unmask_errors_if_pipeline_ends(parser.is_idle(), || port.closes_in_outage()).await?;
             with_deadline(deadline, || wire.send_replies(0)).await?;
         } else if was_silent && wire.stream.has_overflowed() {
             tracing::warn!(address = %wire.client.address(), "a pipeline exceeded the memory for commands that wait");

@@ -324,7 +324,8 @@ impl RedisSession {
             let tracking = self.tracking.on.as_deref();
             let must_be_fresh = wire.has_written || self.transaction.is_watching() || tracking.is_some();
             let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
-            let consistency = if self.allows_stale_reads && !must_be_fresh { stale } else { self.consistency };
+            let may_be_stale = self.allows_stale_reads && !must_be_fresh && !self.is_at_master();
+            let consistency = if may_be_stale { stale } else { self.consistency };
 
             // A reply that is too large to hold is streamed. `kept` includes the values that an `MGET` has read so far.
             let kept = pipeline.buffered_reply_bytes();

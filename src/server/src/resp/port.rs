@@ -209,6 +209,12 @@ impl RedisPortState {
         self.majority.is_some() && self.node.status().sends_clients_away()
     }
 
+    /// Whether a connection [closes](super::wire) in place of an error that says a shard is unavailable. Clients of Redis
+    /// Cluster know such errors, and a node that is in no cluster must be able to say so.
+    pub(super) fn closes_in_outage(&self) -> bool {
+        self.timeout.closes_connection && !self.is_for_cluster_clients && self.node.cluster_id().is_some()
+    }
+
     pub(super) fn client_ids(&self) -> ClientIdRange {
         ClientIdRange::new(self.node.id(), self.node.boot(), self.is_for_cluster_clients)
     }

@@ -33,6 +33,12 @@ impl RedisSession {
         Ok(())
     }
 
+    /// Whether a client of Redis Cluster is connected to a master. Libraries send `READONLY` to those too, and in Redis
+    /// it changes nothing there.
+    pub(super) fn is_at_master(&self) -> bool {
+        self.port.is_for_cluster_clients && self.port.node.is_group_master() && !self.port.node.status().is_cut_off()
+    }
+
     fn check_slot_served(&self, slot: Slot, is_read: bool) -> Result<(), Failure> {
         match self.port.node.role_for_slot(slot) {
             GroupRole::Master | GroupRole::Replica => Ok(()),

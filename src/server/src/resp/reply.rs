@@ -144,6 +144,11 @@ impl ReplyBuffer {
         !self.retry_codes.is_empty()
     }
 
+    /// Whether one of those errors says that a shard is unavailable. A single Redis sends `LOADING` too.
+    pub(super) fn has_masked_outage(&self) -> bool {
+        self.retry_codes.iter().any(|(_, code)| *code != FailureKind::Loading.prefix())
+    }
+
     /// Gives the `NOTAPPLIED` errors their retryable codes back, once it is safe to resend their whole pipeline.
     pub(super) fn unmask_retryable_errors(&mut self) {
         for (at, code) in std::mem::take(&mut self.retry_codes) {

@@ -6,6 +6,10 @@
 //! protocol does not mark the end of a pipeline, but its sender then waits for the replies. So a pipeline counts as
 //! ended when all input has been executed and no more has come. Only then, and only if it wrote nothing, are these
 //! codes sent.
+//!
+//! A single Redis has no such errors: when it is away, the connection ends. Workers of job queues survive that, and exit
+//! on an error. So by default the connection closes in place of those codes. That also makes clients resend, and is safe
+//! under the same condition. An unknown outcome is always said.
 
 use std::future::pending;
 use std::pin::pin;
@@ -82,7 +86,6 @@ pub(crate) struct BufferedRedisConnection<S> {
     is_done: bool,
     /// What the connection's first bytes have shown.
     opening: Opening,
-    closes_on_timeout: bool,
 }
 
 impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
@@ -90,7 +93,6 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
         stream: S,
         client: Arc<RedisClientInfo>,
         memory: ConnectionMemory,
-        closes_on_timeout: bool,
         read_ahead_bytes: Arc<AtomicUsize>,
     ) -> Self {
         Self {
@@ -104,7 +106,6 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
             read_at: None,
             is_done: false,
             opening: Opening::Incomplete,
-            closes_on_timeout,
         }
     }
 
@@ -192,10 +193,15 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
     }
 
     /// Checks whether the unsent replies are the last of their pipeline, and if so whether it may be resent.
-    pub(super) async fn unmask_errors_if_pipeline_ends(&mut self, is_parser_idle: bool) {
+    /// Fails if the connection is to close instead, because `closes_in_outage` says so.
+    pub(super) async fn unmask_errors_if_pipeline_ends(
+        &mut self,
+        is_parser_idle: bool,
+        closes_in_outage: impl FnOnce() -> bool,
+    ) -> Result<(), RedisClientDisconnected> {
         let may_retry = self.replies.has_masked_retryable_errors() && !self.has_written;
         if !(may_retry || self.has_written) || !is_parser_idle || !self.input.is_empty() {
-            return;
+            return Ok(());
         }
         let Self { stream, input, .. } = self;
         let more = read_via_shared_buffer(stream, |read| input.extend_from_slice(read));
@@ -207,11 +213,14 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
         // The next read meets an error, or the end of input, again.
         if matches!(more, Some(Ok(1..))) {
             self.read_at = Some(Instant::now());
+        } else if may_retry && self.replies.has_masked_outage() && closes_in_outage() {
+            return Err(RedisClientDisconnected);
         } else if may_retry {
             self.replies.unmask_retryable_errors();
         } else {
             self.has_written = false;
         }
+        Ok(())
     }
 
     /// Whether all input that has arrived is parsed.
@@ -242,7 +251,6 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
     /// Sends all replies, keeping `kept` bytes reserved for later ones. Fails if the client stops reading for too long,
     /// or is disconnected.
     pub(crate) async fn send_replies(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
-        self.close_if_timed_out()?;
         while !self.replies.is_empty() {
             let mut sending = pin!(self.replies.write_some(&mut self.stream));
             let mut stalled = Duration::ZERO;
@@ -272,15 +280,8 @@ impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {
         Ok(())
     }
 
-    /// Ends the connection, if so configured, in place of a reply that says a shard is unavailable or an outcome
-    /// unknown. The rest of the pipeline does not run.
-    fn close_if_timed_out(&self) -> Result<(), RedisClientDisconnected> {
-        if self.closes_on_timeout && self.replies.has_timed_out { Err(RedisClientDisconnected) } else { Ok(()) }
-    }
-
     /// Sends the replies if they are large.
     pub(crate) async fn send_if_large(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
-        self.close_if_timed_out()?;
         if SMALL_BYTES < self.replies.len() { self.send_replies(kept).await } else { Ok(()) }
     }
 }

@@ -134,7 +134,7 @@ impl Draw {
             ("replace_after_ms=1000", if self.forms_by_itself() { 30 } else { 0 }),
             ("sentinel_name=other", 4),
             ("redis_timeout_ms=500", if self.has_tight_deadlines() { 50 } else { 0 }),
-            ("redis_close_on_timeout=true", if self.has_tight_deadlines() { 30 } else { 0 }),
+            ("redis_close_on_timeout=false", if self.has_tight_deadlines() { 30 } else { 0 }),
             ("connections_max=500", 10),
             ("idle_timeout_ms=600000", 10),
         ];

@@ -122,6 +122,9 @@ fn a_master_that_is_cut_off_sends_its_clients_away_and_returns_as_a_replica_that
             let slots = nodes.ask_cluster_port(at, "CLUSTER SLOTS").await;
             assert!(!slots.contains(&format!(":16383 *4 $2 m{old} ")), "{slots}");
         }
+        for (at, state) in [(old, "cluster_state:fail"), (other, "cluster_state:ok")] {
+            assert!(nodes.ask_cluster_port(at, "CLUSTER INFO").await.contains(state));
+        }
         assert!(nodes.ask_cluster_port(other, "CLUSTER SLOTS").await.starts_with("*1 *4 "));
         assert!(nodes.ask_cluster_port(other, "CLUSTER NODES").await.contains(" slave,fail "));
         let new = nodes.ports[other].node.node_groups().groups[0].nodes[0].0 as usize - 1;
@@ -129,6 +132,21 @@ fn a_master_that_is_cut_off_sends_its_clients_away_and_returns_as_a_replica_that
         sleep(Duration::from_secs(30)).await;
         assert_eq!(nodes.groups().await[0][0], new);
         assert_eq!(nodes.ask_cluster_port(old, "INCR a\r\nDBSIZE").await, ":2 :1");
+    });
+}
+
+#[test]
+fn readonly_changes_nothing_at_a_master() {
+    with_nodes(3, 1, async |nodes| {
+        let master = nodes.groups().await[0][0];
+        let mut client = RespTestClient::connect(&nodes.cluster_ports[master]);
+        assert_eq!(client.run_inline("READONLY").await, "+OK");
+        for count in 1..10 {
+            // A follower learns of a commit after the client has.
+            nodes.transfer_all((master + 1) % 3).await;
+            assert_eq!(client.run_inline("INCR n").await, format!(":{count}"));
+            assert_eq!(client.run_inline("GET n").await, format!("$1 {count}"));
+        }
     });
 }
 

@@ -105,8 +105,9 @@ fn with_port(shards: u32, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
 }
 
 fn open_port(node: &Node, memory: &ClientMemoryPools) -> RedisPortState {
-    let settings =
-        RedisPortSettings { is_for_cluster_clients: false, files: None, memory, timeout: RedisTimeout::default() };
+    // The errors are sent, so that tests can tell them apart.
+    let timeout = RedisTimeout { closes_connection: false, ..RedisTimeout::default() };
+    let settings = RedisPortSettings { is_for_cluster_clients: false, files: None, memory, timeout };
     RedisPortState::new(node, Authenticator::new(AuditLog::default()).into(), 7501, settings)
 }
 

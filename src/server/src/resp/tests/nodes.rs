@@ -20,12 +20,13 @@ pub(super) struct RedisTestNodes {
     pub(super) cluster_ports: Vec<Arc<RedisPortState>>,
 }
 
+/// Opens a port that sends the errors of an outage, so that tests can tell them apart.
 pub(super) fn open_port(node: &Node, is_for_cluster_clients: bool) -> RedisPortState {
     let settings = RedisPortSettings {
         is_for_cluster_clients,
         files: None,
         memory: &ClientMemoryPools::new(None),
-        timeout: RedisTimeout::default(),
+        timeout: RedisTimeout { closes_connection: false, ..RedisTimeout::default() },
     };
     RedisPortState::new(node, Authenticator::new(AuditLog::default()).into(), 7501, settings)
 }
@@ -451,6 +452,32 @@ fn info_at_a_follower_counts_what_was_acknowledged_before() {
             assert!(nodes.ask(at, "INFO keyspace").await.contains(" db0:keys=1,"));
             assert!(started.elapsed() < Duration::from_millis(300), "{:?}", started.elapsed());
         }
+    });
+}
+
+#[test]
+fn an_outage_closes_a_connection_only_if_its_pipeline_may_be_sent_again() {
+    with_nodes(3, 1, async |nodes| {
+        let at = nodes.leader(0);
+        let [plain, for_cluster] = [false, true].map(|is_for_cluster_clients| {
+            let mut port = open_port(&nodes.ports[at].node, is_for_cluster_clients);
+            port.timeout = RedisTimeout::default();
+            Arc::new(port)
+        });
+        let ask = async |port, commands| RespTestClient::connect(port).run_inline(commands).await;
+        nodes.cut_off(at);
+        let in_flight = ask(&plain, "INCR n").await;
+        assert!(in_flight.starts_with("-UNKNOWN"), "{in_flight}");
+        for pipeline in ["GET a\r\n", "PING\r\nINCR n\r\n", "MULTI\r\nINCR n\r\nEXEC\r\n"] {
+            let mut client = RespTestClient::connect(&plain);
+            client.send(pipeline).await;
+            assert_eq!(client.read_to_end().await, "", "{pipeline}");
+        }
+        let behind_a_message = ask(&plain, "PUBLISH news 1\r\nGET a").await;
+        assert!(behind_a_message.starts_with(":0 -NOTAPPLIED"), "{behind_a_message}");
+        assert!(ask(&plain, "GET").await.starts_with("-ERR wrong number"));
+        let known_to_them = ask(&for_cluster, "GET a").await;
+        assert!(["-CLUSTERDOWN", "-TRYAGAIN"].iter().any(|it| known_to_them.starts_with(it)), "{known_to_them}");
     });
 }
 

@@ -227,29 +227,6 @@ fn retry_codes_are_sent_only_if_no_write_could_repeat() {
 }
 
 #[test]
-fn connection_can_close_in_place_of_an_error_about_availability() {
-    steadfast_sim::simulate(7, async {
-        // It belongs to no cluster, so no shard is available.
-        let node = start_node(ClusterToken::default()).await;
-        let timeout = RedisTimeout { duration: Duration::from_millis(700), closes_connection: true };
-        let settings = RedisPortSettings {
-            is_for_cluster_clients: false,
-            files: None,
-            memory: &ClientMemoryPools::new(None),
-            timeout,
-        };
-        let port = Arc::new(RedisPortState::new(&node, Authenticator::new(AuditLog::default()).into(), 7501, settings));
-        let mut client = RespTestClient::connect(&port);
-        assert!(client.run_inline("GET").await.starts_with("-ERR wrong number"), "other errors are sent");
-        let sent = Instant::now();
-        client.send("INCR n\r\nPING\r\nINCR n\r\n").await;
-        let mut replies = Vec::new();
-        client.stream.read_to_end(&mut replies).await.expect("it is closed");
-        assert_eq!((replies, sent.elapsed().as_millis() / 100), (Vec::new(), 7));
-    });
-}
-
-#[test]
 fn pipelined_writes_get_the_quota_that_they_would_get_alone() {
     with_port(3, async |port| {
         let namespace = NamespaceConfig {

@@ -46,6 +46,10 @@ fn covers(rights: &UserRights, name: &[u8]) -> bool {
 /// Checks that a user may learn the names of all keys with these prefixes, in some database.
 pub(in crate::resp) fn check_prefixes(rights: &UserRights, prefixes: &[Bytes]) -> Result<(), AccessDenied> {
     let VisibleKeys(visible) = VisibleKeys::new(Some(rights));
-    let is_allowed = visible.is_none_or(|rights| prefixes.iter().all(|prefix| covers(&rights, prefix)));
+    let may_learn = |rights: &UserRights, prefix: &[u8]| {
+        rights.has_prefix_for(RequiredAccess::Watch, prefix)
+            || rights.check_access(&CommandPermission::SCAN, [prefix]).is_ok()
+    };
+    let is_allowed = visible.is_none_or(|rights| prefixes.iter().all(|prefix| may_learn(&rights, prefix)));
     if is_allowed { Ok(()) } else { Err(AccessDenied::Key("CLIENT")) }
 }
