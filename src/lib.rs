@@ -14,12 +14,13 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches};
-use steadfast_cli::command::tool;
+use steadfast_cli::command::{report_result, run_and_report, tool, watchdog};
 use steadfast_client::exit::{self, Exit};
 use steadfast_config as config;
 use steadfast_dev::{self as dev, certs};
 use steadfast_server::{IS_UNOPTIMISED, memory, process, telemetry};
 
+mod global_flags;
 mod help;
 mod suggestions;
 mod tools;
@@ -92,6 +93,9 @@ enum TopLevelCommand {
     /// Hold a temporary directory for `dev`, until standard input closes
     #[command(hide = true)]
     DevScratch,
+    /// Run the command of `lock`, `elect` or `register`, and end it if that dies or stops
+    #[command(name = watchdog::COMMAND, hide = true)]
+    Watchdog(watchdog::WatchdogArgs),
     #[command(flatten)]
     Client(steadfast_cli::command::CliCommand),
     /// Print a shell completion script
@@ -130,8 +134,8 @@ fn run_node(flags: config::ServerFlags, verbose: u8, no_color: bool) -> ExitCode
     let (parent, dev_console_port) = (flags.parent, flags.dev_link);
     let (config, format) = config::ValidatedConfig::load_own(flags, memory::cgroup_limit_bytes());
     let last_words = telemetry::init(Some(format), verbose, no_color);
-    warn_of_environment(true, true);
     let run = || {
+        check_environment(true, true)?;
         parent.map(steadfast_cli::launch::die_with_parent).transpose()?;
         process::run(config?, dev_console_port)
     };
@@ -148,11 +152,14 @@ fn run_node(flags: config::ServerFlags, verbose: u8, no_color: bool) -> ExitCode
     }
 }
 
-fn warn_of_environment(is_node: bool, needs_speed: bool) {
-    config::unknown_variable_warnings(std::env::vars_os(), is_node).iter().for_each(|what| tracing::warn!("{what}"));
+fn check_environment(is_node: bool, needs_speed: bool) -> anyhow::Result<()> {
+    for name in config::find_unknown_variables(std::env::vars_os())?.iter().filter(|_| is_node) {
+        tracing::warn!("{name} is unknown and has no effect");
+    }
     if IS_UNOPTIMISED && needs_speed {
         tracing::warn!("{DEBUG_BUILD_WARNING}");
     }
+    Ok(())
 }
 
 /// Runs the command that the process's arguments name.
@@ -160,8 +167,10 @@ pub fn main() -> ExitCode {
     let typed: Vec<OsString> = std::env::args_os().collect();
     if let Some((tool, words)) = tools::find_requested_tool(&typed) {
         telemetry::init(None, 0, words.iter().any(|word| word == "--no-color"));
-        warn_of_environment(false, tool.name == "bench");
-        return tool.exec(&words);
+        return match check_environment(false, tool.name == "bench") {
+            Ok(()) => tool.exec(&words),
+            refused => report(refused),
+        };
     }
     let matches = build_cli().try_get_matches().unwrap_or_else(|error| {
         let typed: Vec<_> = typed.iter().map(|it| it.to_string_lossy().into_owned()).collect();
@@ -169,9 +178,14 @@ pub fn main() -> ExitCode {
         suggestions::with_suggestion(tool::reparse_error_ignoring_env(error, words_alone), &typed).exit()
     });
     let args = MainCliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    if let Err(error) = global_flags::check_heeded(&matches) {
+        return report_result(Err(error), &args.client);
+    }
     if !matches!(args.command, TopLevelCommand::Start(_)) {
         telemetry::init(None, args.verbose, args.client.no_color);
-        warn_of_environment(false, matches!(args.command, TopLevelCommand::Dev(_)));
+        if let refused @ Err(_) = check_environment(false, matches!(args.command, TopLevelCommand::Dev(_))) {
+            return report(refused);
+        }
     }
     run_command(args)
 }
@@ -186,6 +200,7 @@ fn run_command(args: MainCliArgs) -> ExitCode {
         TopLevelCommand::Start(flags) => {
             return run_node(flags.with_token_file(args.client.token_file), args.verbose, args.client.no_color);
         }
+        TopLevelCommand::Watchdog(job) => return run_and_report(job.run(args.client.quiet), &args.client),
         TopLevelCommand::Dev(flags) => dev::run(&flags, &args.client),
         TopLevelCommand::Certs(flags) => certs::run(&flags),
         TopLevelCommand::DevScratch => dev::hold_temp_dir_until_stdin_eof(),
@@ -200,6 +215,7 @@ fn report(ended: anyhow::Result<()>) -> ExitCode {
         Err(error) => {
             tracing::error!("{error:#}");
             let usage = error.is::<config::ConfigError>()
+                || error.is::<config::MisspeltVariable>()
                 || error.is::<dev::DevDirectoryError>()
                 || error.is::<certs::CertificateNameError>()
                 || error.is::<steadfast_sys::mutant::MutantSelectionError>();
@@ -223,10 +239,10 @@ mod tests {
 
     /// clap waives a required flag if one that conflicts with it is present.
     #[test]
-    fn a_switch_is_taken_wherever_earlier_releases_took_it() {
+    fn a_switch_is_taken_only_where_it_runs() {
         let is_refused = |typed: &str| build_cli().try_get_matches_from(typed.split(' ')).is_err();
         assert!(!is_refused("steadfast follow redis://a --cut-over --switch true"));
-        assert!(!is_refused("steadfast follow redis://a --from-start --switch true"));
+        assert!(is_refused("steadfast follow redis://a --from-start --switch true"));
         assert!(is_refused("steadfast follow redis://a --switch true"));
     }
 

@@ -234,28 +234,18 @@ fn cluster_wait_ends_despite_an_unresponsive_advertised_address() {
 }
 
 #[test]
-fn commands_that_ignore_an_idempotency_key_say_so() {
-    for (words, is_ignored) in [("register k v -- true", true), ("lock l -- true", true), ("incr k", false)] {
-        // The empty token ends the command before it connects.
-        let flags = ["--token-file=/dev/null", "--idempotency-key=job"];
-        let ended = Command::new(PROGRAM).env_clear().args(flags).args(words.split(' ')).output();
-        let said = String::from_utf8(ended.expect("it starts").stderr).expect("it is text");
-        assert_eq!(said.contains("--idempotency-key has no effect"), is_ignored, "{words}: {said}");
-    }
-}
-
-#[test]
-fn commands_that_ignore_the_database_say_so() {
-    for (words, is_ignored) in [
-        ("--db 3 lock l -- true", true),
-        ("--db 3 elect l v -- true", true),
-        ("--db 3 keys --big", true),
-        ("--db 0 lock l -- true", false),
-        ("--db 3 get k", false),
+fn an_ignored_flag_or_a_misspelt_variable_stops_a_command() {
+    for (words, variable, expected) in [
+        ("--db 3 role set reports --read *", "STEADFAST_ENDPOINTS", "`steadfast role set` takes no --db"),
+        ("--idempotency-key job lock l -- true", "STEADFAST_ENDPOINTS", "takes no --idempotency-key"),
+        ("del --prefix order/", "STEADFAST_ENDPOINT", "did you mean STEADFAST_ENDPOINTS?"),
+        ("start --data /dev/null", "STEADFAST_MEMORY_LIMT", "did you mean STEADFAST_MEMORY_LIMIT?"),
     ] {
-        // The empty token ends the command before it connects.
-        let ended = Command::new(PROGRAM).env_clear().arg("--token-file=/dev/null").args(words.split(' ')).output();
-        let said = String::from_utf8(ended.expect("it starts").stderr).expect("it is text");
-        assert_eq!(said.contains("--db has no effect"), is_ignored, "{words}: {said}");
+        // Otherwise the empty token would end the command before it connects.
+        let mut command = Command::new(PROGRAM);
+        command.env_clear().env(variable, "127.0.0.1:1").arg("--token-file=/dev/null").args(words.split(' '));
+        let ended = command.output().expect("it starts");
+        let said = combined_output(&ended);
+        assert!(ended.status.code() == Some(2) && said.contains(expected), "{words}: {said}");
     }
 }

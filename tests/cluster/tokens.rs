@@ -259,18 +259,3 @@ fn probes_pass_in_plaintext_where_client_certificates_are_required() {
     assert_eq!([code("/v1/version"), code("/metrics")], ["tls-required"; 2]);
     assert_ne!(code("/readyz"), "tls-required");
 }
-
-#[test]
-fn renewing_a_certificate_warns_of_the_names_that_it_loses() {
-    let root = tempfile::tempdir().expect("a temporary directory");
-    let warnings = |names: &str| {
-        let made = Command::new(PROGRAM).env_clear().args(["certs", names, "--dir"]).arg(root.path()).output();
-        let made = made.expect("it starts");
-        assert!(made.status.success(), "{made:?}");
-        String::from_utf8(made.stderr).expect("it is text")
-    };
-    assert_eq!(warnings("db1,LB,fd00:0::1"), "");
-    assert_eq!(warnings("db1,lb,fd00::1,10.0.0.1"), "");
-    let warned = warnings("db1");
-    assert!(warned.contains("db1,10.0.0.1,fd00::1,lb"), "{warned}");
-}

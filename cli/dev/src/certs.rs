@@ -23,7 +23,6 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use steadfast_cli::command::stderr::print_stderr;
 use steadfast_client::tls::without_byte_order_marks;
 use steadfast_sys::clock::{Clock, SystemClock};
 use time::{Duration, OffsetDateTime};
@@ -45,8 +44,8 @@ Examples:
 Each file is for one host: pass it as --tls-cert on a node, or --cert on a client. Pass ca.pem as
 --tls-ca and --ca. ca.key signs new certificates: keep it off the nodes.
 
-To renew them, run the command again with all their names. Nodes reload the files within seconds,
-without a restart.";
+To renew them, run the command again. A certificate keeps its other names, unless you delete its file
+first. Nodes reload the files within seconds, without a restart.";
 
 /// Validity of a CA, in days.
 const CA_DAYS: u32 = 3650;
@@ -147,30 +146,21 @@ fn create_certificates(flags: &CertsFlags) -> anyhow::Result<Vec<(String, &'stat
             CertificateSubjectKind::Node(names) => (format!("{}.pem", file_stem(names[0])), "--tls-cert of this node"),
             CertificateSubjectKind::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
         };
-        let key = generate_key()?;
-        let signed = certificate_params(holder, flags.days)?.signed_by(&key, &ca)?;
-        let path = dir.join(&name);
-        let before = read_host_names(&path);
-        write_atomically(&path, &(signed.pem() + &key.serialize_pem()), SECRET_MODE)?;
-        if let (CertificateSubjectKind::Node(names), Some(before)) = (holder, before) {
-            warn_of_lost_names(&path, names, &before);
-        }
+        let (key, path) = (generate_key()?, dir.join(&name));
+        let params = match holder {
+            CertificateSubjectKind::Node(given) => {
+                // Clients may reach the node by any name that it had.
+                let before = read_host_names(&path).unwrap_or_default();
+                let kept = before.iter().map(String::as_str).filter(|it| !given.contains(it));
+                let names = Vec::from_iter(given.iter().copied().chain(kept));
+                certificate_params(CertificateSubjectKind::Node(&names), flags.days)?
+            }
+            CertificateSubjectKind::Client(_) => certificate_params(holder, flags.days)?,
+        };
+        write_atomically(&path, &(params.signed_by(&key, &ca)?.pem() + &key.serialize_pem()), SECRET_MODE)?;
         made.push((name, flag));
     }
     Ok(made)
-}
-
-fn warn_of_lost_names(path: &Path, given: &[&str], before: &BTreeSet<String>) {
-    let Some(now) = read_host_names(path) else { return };
-    let lost = before.difference(&now).map(String::as_str).collect::<Vec<_>>().join(",");
-    if !lost.is_empty() {
-        print_stderr(&format!(
-            "warning: {} is no longer valid for {lost}, so clients that use such a name will refuse the node; \
-             to keep all names, repeat the command with '{},{lost}'",
-            path.display(),
-            given.join(",")
-        ));
-    }
 }
 
 /// Returns the names and IP addresses that the certificate at `path` is valid for, if there is one.
@@ -359,6 +349,16 @@ mod tests {
             assert!(create_certificates_from_args(&dir, bad).is_err(), "{bad:?}");
         }
         assert!(!dir.exists());
+    }
+
+    #[test]
+    fn a_renewed_certificate_keeps_its_other_names() {
+        let root = tempfile::tempdir().expect("a directory");
+        for names in ["db1,10.0.0.1,cache", "db1", "db1,new"] {
+            create_certificates_from_args(root.path(), &[names]).expect("they are valid");
+        }
+        let names = read_host_names(&root.path().join("db1.pem")).expect("it has names");
+        assert_eq!(Vec::from_iter(names), ["10.0.0.1", "127.0.0.1", "::1", "cache", "db1", "localhost", "new"]);
     }
 
     #[test]

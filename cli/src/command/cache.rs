@@ -1,9 +1,11 @@
 //! `steadfast cache`, `steadfast keys` and `steadfast namespace`
 
 use futures_util::future::join_all;
+use steadfast_client::api::DATABASES;
 use steadfast_client::api::cache::Rank;
 use steadfast_client::api::cluster::POLICIES;
-use steadfast_client::api::namespace::NamespaceRequest;
+use steadfast_client::api::namespace::{NamespaceRequest, NamespaceView, NamespacesView};
+use steadfast_client::api::units::{format_size, parse_size};
 use steadfast_client::{Client, ClientError};
 
 use super::cluster::survey::survey_cluster;
@@ -114,6 +116,7 @@ Sets a quota, eviction policy, default TTL and maximum value size for a key pref
 Examples:
   steadfast namespace set pages --prefix page: --quota 1GiB --policy lru --default-ttl 1h
   steadfast namespace set locks --prefix lock: --policy noeviction
+  steadfast namespace set locks --quota 64MiB   keeps its other settings
   steadfast namespace list
   steadfast namespace delete pages
   steadfast cache status                        usage per namespace";
@@ -123,27 +126,9 @@ pub enum NamespaceSubcommand {
     /// List namespaces
     #[command(long_about = NAMESPACE_HELP)]
     List,
-    /// Create a namespace, or replace all its settings
+    /// Create a namespace, or change those of its settings that are named
     #[command(long_about = NAMESPACE_HELP)]
-    Set {
-        /// Namespace name
-        name: String,
-        /// Key prefix
-        #[arg(long)]
-        prefix: String,
-        /// Memory quota, such as 512MiB, for all shards together
-        #[arg(long, value_name = "SIZE")]
-        quota: Option<String>,
-        /// Eviction policy [default: no eviction at the quota; the cluster's policy on a full node]
-        #[arg(long, value_parser = POLICIES)]
-        policy: Option<String>,
-        /// TTL of keys written without one, such as 30m
-        #[arg(long, value_name = "DURATION")]
-        default_ttl: Option<String>,
-        /// Maximum size of a string or collection, such as 64KiB
-        #[arg(long, value_name = "SIZE")]
-        max_value: Option<String>,
-    },
+    Set(NamespaceChange),
     /// Delete a namespace, but keep its keys
     #[command(long_about = NAMESPACE_HELP)]
     Delete {
@@ -152,14 +137,94 @@ pub enum NamespaceSubcommand {
     },
 }
 
+#[derive(Clone, Debug, clap::Args)]
+pub struct NamespaceChange {
+    /// Namespace name
+    name: String,
+    /// Key prefix, which a new namespace needs
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Memory quota, such as 512MiB, for all shards together
+    #[arg(long, value_name = "SIZE")]
+    quota: Option<String>,
+    /// Eviction policy [default: no eviction at the quota; the cluster's policy on a full node]
+    #[arg(long, value_parser = POLICIES)]
+    policy: Option<String>,
+    /// TTL of keys written without one, such as 30m
+    #[arg(long, value_name = "DURATION")]
+    default_ttl: Option<String>,
+    /// Maximum size of a string or collection, such as 64KiB
+    #[arg(long, value_name = "SIZE")]
+    max_value: Option<String>,
+    /// Drop the settings that are not named
+    #[arg(long, requires = "prefix")]
+    replace: bool,
+    /// Go on although the keys exceed the quota, so that some will be evicted
+    #[arg(long)]
+    allow_eviction: bool,
+}
+
+impl NamespaceChange {
+    async fn run(self, client: &Client) -> Result<NamespacesView, CliError> {
+        let before = client.namespaces().await?.namespaces.remove(&self.name);
+        let kept = before.as_ref().filter(|_| !self.replace);
+        let Some(prefix) = self.prefix.or_else(|| Some(kept?.prefix.clone())) else {
+            let what = format!("there is no namespace {:?}", self.name);
+            return Err(CliError::usage(what, "--prefix creates one; `steadfast namespace list` shows the others"));
+        };
+        let settings = NamespaceRequest {
+            prefix,
+            quota: self.quota.or_else(|| Some(kept?.quota_bytes?.to_string())),
+            policy: self.policy.or_else(|| kept?.policy.clone()),
+            default_ttl: self.default_ttl.or_else(|| Some(format!("{}ms", kept?.default_ttl_ms?))),
+            max_value: self.max_value.or_else(|| Some(kept?.max_value_bytes?.to_string())),
+        };
+        if !self.allow_eviction {
+            check_evicts_nothing(client, &settings, before.as_ref()).await?;
+        }
+        Ok(client.set_namespace(&self.name, &settings).await?)
+    }
+}
+
+/// Refuses a new or lower quota at which keys would be evicted at once. What is malformed is for the cluster to refuse.
+async fn check_evicts_nothing(
+    client: &Client,
+    settings: &NamespaceRequest,
+    before: Option<&NamespaceView>,
+) -> Result<(), CliError> {
+    let evicts = |policy: &Option<String>| policy.as_ref().is_some_and(|it| it != "noeviction");
+    let quota_bytes = settings.quota.as_deref().and_then(|it| parse_size(it).ok());
+    let Some(quota_bytes) = quota_bytes.filter(|bytes| 0 < *bytes && evicts(&settings.policy)) else { return Ok(()) };
+    let prefix = settings.prefix.trim_end_matches('*');
+    let has_evicted_as_much = |it: &NamespaceView| {
+        it.prefix.trim_end_matches('*') == prefix
+            && evicts(&it.policy)
+            && it.quota_bytes.is_some_and(|bytes| bytes <= quota_bytes)
+    };
+    if before.is_some_and(has_evicted_as_much) {
+        return Ok(());
+    }
+    let mut bytes = 0;
+    for db in 0..if prefix.is_empty() { DATABASES } else { 1 } {
+        let totals = async |endpoint: &str| client.prefix_totals(endpoint, db, prefix.as_bytes()).await;
+        let (views, _silent) = query_all_nodes(client, &totals).await?;
+        bytes += views.iter().flat_map(|it| &it.prefixes).map(|it| it.bytes).sum::<u64>();
+    }
+    if bytes <= quota_bytes {
+        return Ok(());
+    }
+    let [held, quota] = [bytes, quota_bytes].map(format_size);
+    Err(CliError::Refused {
+        what: format!("the keys with this prefix take {held}, so a quota of {quota} would evict some at once"),
+        advice: "check the quota and its unit, as in 512MiB; --allow-eviction lets the keys go".to_owned(),
+    })
+}
+
 impl NamespaceSubcommand {
     pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         Ok(CliCommandResult::Namespaces(match self {
             Self::List => client.namespaces().await?,
-            Self::Set { name, prefix, quota, policy, default_ttl, max_value } => {
-                let settings = NamespaceRequest { prefix, quota, policy, default_ttl, max_value };
-                client.set_namespace(&name, &settings).await?
-            }
+            Self::Set(change) => change.run(client).await?,
             Self::Delete { name } => client.delete_namespace(&name).await?,
         }))
     }

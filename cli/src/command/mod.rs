@@ -8,6 +8,7 @@ use steadfast_client::exit::Exit;
 pub use self::error::CliError;
 pub use self::globals::GlobalCliOptions;
 pub use self::import::redis::connection as redis_source;
+pub use self::import::redis::masters as redis_masters;
 pub use self::import::source::decompress_if_gzip;
 use self::stderr::print_stderr;
 use crate::output::CliCommandResult;
@@ -34,12 +35,14 @@ mod register;
 mod removal;
 mod session;
 mod shard;
+mod signals;
 pub mod stderr;
 mod supervise;
 mod text;
 pub mod tool;
 mod user_import;
 mod users;
+pub mod watchdog;
 mod write;
 
 #[cfg(test)]
@@ -149,54 +152,10 @@ impl CliCommand {
         run_and_report(self.execute(globals), globals)
     }
 
-    /// Refuses a `--db` that would seem to confine a quota, while that reaches other keys.
-    fn check_database(&self, db: Option<u8>) -> Result<(), CliError> {
-        match (self, db) {
-            (Self::Namespace(cache::NamespaceSubcommand::Set { prefix, .. }), Some(1..)) if prefix != "*" => {
-                let what = "a namespace is in database 0, or with the prefix * in all databases";
-                Err(CliError::usage(what, "leave out --db"))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn warn_of_ignored_database(&self, db: Option<u8>) {
-        let why = match (self, db) {
-            (Self::Lock(_) | Self::Elect(_), Some(1..)) => {
-                "all databases share the locks, and a command after -- needs a --db of its own"
-            }
-            (Self::Role(users::RoleSubcommand::Set { .. }), Some(1..)) => "a role's prefixes hold in all databases",
-            (Self::Keys(_), Some(_)) => "the keys of all databases are ranked together",
-            _ => return,
-        };
-        print_stderr(&format!("warning: --db has no effect here: {why}"));
-    }
-
-    /// Whether the command heeds or refuses `--idempotency-key`.
-    fn reads_idempotency_key(&self) -> bool {
-        matches!(
-            self,
-            Self::Put(_) | Self::Del(_) | Self::Incr(_) | Self::Txn(_) | Self::Batch(_) | Self::Do(_) | Self::Import(_)
-        )
-    }
-
     async fn execute(self, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
-        self.check_database(globals.db)?;
-        if !globals.quiet {
-            self.warn_of_ignored_database(globals.db);
-            if globals.idempotency_key.is_some() && !self.reads_idempotency_key() {
-                print_stderr(
-                    "warning: --idempotency-key has no effect here: it is for put, del, incr, txn, batch and do",
-                );
-            }
-        }
         let client = globals.build_client()?;
         let runs_long = matches!(&self, Self::Watch(_) | Self::Lock(_) | Self::Elect(_));
         let client = if runs_long { client.learning_members() } else { client };
-        let is_import = matches!(&self, Self::Import(_));
-        if is_import && (globals.session.is_some() || globals.idempotency_key.is_some()) {
-            return Err(CliError::usage("an import takes neither --session nor --idempotency-key", "leave it out"));
-        }
         if globals.session.is_some() && matches!(&self, Self::Del(del) if del.is_by_prefix()) {
             return Err(CliError::usage("a deletion by prefix takes no --session", "leave it out"));
         }
@@ -216,7 +175,7 @@ impl CliCommand {
             Self::Get(command) => command.run(&client).await,
             Self::Put(command) => command.run(&client).await,
             Self::Del(command) => command.run(&client).await,
-            Self::List(command) => command.run(&client).await,
+            Self::List(command) => command.run(&client, globals).await,
             Self::Watch(command) => command.run(&client, globals).await,
             Self::Mget(command) => command.run(&client).await,
             Self::Incr(command) => command.run(&client).await,

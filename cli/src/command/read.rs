@@ -17,7 +17,7 @@ use super::error::CliError;
 use super::globals::GlobalCliOptions;
 use super::stderr::print_stderr;
 use crate::output::data::KeyCommandOutput;
-use crate::output::style::OutputFormat;
+use crate::output::style::{OutputFormat, TerminalStyle};
 use crate::output::{CliCommandResult, escape};
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
@@ -161,10 +161,10 @@ pub(super) const LIST_HELP: &str = "\
 Lists keys in order, across all shards.
 
 Examples:
-  steadfast list                        all keys, up to 1000
+  steadfast list                        all keys; a terminal gets the first 1000
   steadfast list cart/                  keys with the prefix cart/
   steadfast list cart/ --values -o json
-  steadfast list --limit 100000 -o raw > keys
+  steadfast list -o raw > keys
 
 Each page of 1000 keys is read separately. A key that exists throughout is listed exactly once.";
 
@@ -174,9 +174,9 @@ pub struct ListKeysCliArgs {
     #[arg(default_value = "")]
     prefix: OsString,
 
-    /// Maximum number of keys
-    #[arg(long, value_name = "COUNT", default_value = "1000", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    limit: u32,
+    /// Maximum number of keys [default: all, but 1000 in a table on a terminal]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
 
     /// Include values
     #[arg(long)]
@@ -184,18 +184,34 @@ pub struct ListKeysCliArgs {
 }
 
 impl ListKeysCliArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
+    pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
         let (prefix, values) = (self.prefix.into_vec(), self.values);
+        let (style, is_table) = (TerminalStyle::for_stdout(globals.no_color), globals.output == OutputFormat::Table);
+        let mut left = self.limit.or((is_table && style.is_terminal).then_some(PAGE_MAX));
+        // Names are printed page by page, so that any number of them takes little memory.
+        let is_line_per_key = globals.output == OutputFormat::Raw || is_table && !values;
         let mut all = ListAnswer::default();
-        let mut left = self.limit;
         loop {
-            let listing = Listing { prefix: prefix.clone(), values, limit: Some(left.min(PAGE_MAX)) };
+            let listing = Listing { prefix: prefix.clone(), values, limit: left.map(|left| left.min(PAGE_MAX)) };
             let page = client.list(&listing, all.cursor.as_deref()).await?;
-            left = left.saturating_sub(u32::try_from(page.items.len()).unwrap_or(u32::MAX));
+            left = left.map(|left| left.saturating_sub(u32::try_from(page.items.len()).unwrap_or(u32::MAX)));
             all.items.extend(page.items);
             (all.cursor, all.shards) = (page.cursor, page.shards);
-            if all.cursor.is_none() || left == 0 {
+            if all.cursor.is_none() || left == Some(0) {
                 return Ok(CliCommandResult::Keys(KeyCommandOutput::Listed { answer: all, values }));
+            }
+            if is_line_per_key {
+                let answer = ListAnswer { items: std::mem::take(&mut all.items), ..ListAnswer::default() };
+                let page = CliCommandResult::Keys(KeyCommandOutput::Listed { answer, values });
+                match page.write(globals.output, style, &mut io::stdout().lock()) {
+                    Ok(()) => {}
+                    // The pipe was closed, as by `head`.
+                    Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(CliCommandResult::Streamed),
+                    Err(error) => {
+                        let what = format!("the keys cannot be printed: {error}");
+                        return Err(CliError::usage(what, "check where standard output goes"));
+                    }
+                }
             }
         }
     }

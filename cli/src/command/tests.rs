@@ -150,21 +150,6 @@ fn cli_parser_rejects_invalid_arguments() {
 }
 
 #[test]
-fn namespaces_refuse_a_database_that_they_would_ignore() {
-    for (words, is_taken) in [
-        ("namespace set n --prefix p --db 3", false),
-        ("namespace set n --prefix p --db 0", true),
-        ("namespace set n --prefix * --db 3", true),
-        ("namespace list --db 3", true),
-        ("role set r --write p --db 3", true),
-        ("role set r --write p", true),
-    ] {
-        let Typed { globals, command } = parse_command_line(words).expect(words);
-        assert_eq!(command.check_database(globals.db).is_ok(), is_taken, "{words}");
-    }
-}
-
-#[test]
 fn bad_number_error_names_the_valid_range() {
     for words in ["incr a x", "incr a 9223372036854775808", "incr a --max 1.5"] {
         let error = parse_command_line(words).expect_err(words).to_string();

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use steadfast_client::Client;
-use steadfast_client::api::users::{RoleRequest, TokenRequest, UserRequest};
+use steadfast_client::api::users::{GrantView, RoleRequest, TokenRequest, UserRequest};
 
 use super::error::CliError;
 use super::stderr::print_stderr;
@@ -22,6 +22,8 @@ Manages roles, which grant access to keys and commands.
 Examples:
   steadfast role set shop --write shop/ --read prices/ --watch prices/
   steadfast role set reports --read '*' --commands=-@dangerous
+  steadfast role set reports --commands=+@all             changes the rules, and keeps the prefixes
+  steadfast role set shop --replace --read shop/          drops all else that it allowed
   steadfast role set ops --admin
   steadfast role list
   steadfast role delete reports";
@@ -51,7 +53,7 @@ pub enum RoleSubcommand {
     /// List roles
     #[command(long_about = ROLE_HELP)]
     List,
-    /// Create a role, or replace all its permissions
+    /// Create a role, or change those of its lists that are named
     #[command(long_about = ROLE_HELP)]
     Set {
         /// Role name
@@ -74,6 +76,9 @@ pub enum RoleSubcommand {
         /// Allow everything, including user and cluster management
         #[arg(long, conflicts_with_all = ["read", "write", "watch", "channels", "commands"])]
         admin: bool,
+        /// Drop the permissions and rules that are not named
+        #[arg(long)]
+        replace: bool,
     },
     /// Delete an unused role
     #[command(long_about = ROLE_HELP)]
@@ -150,18 +155,40 @@ impl RoleSubcommand {
     pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
         Ok(CliCommandResult::Access(match self {
             Self::List => AclCliOutput::Roles(client.users().await?),
-            Self::Set { name, read, write, watch, channels, commands, admin } => {
+            Self::Set { name, read, write, watch, channels, commands, admin, replace } => {
                 let rules = commands.join(",").replace(", ", ",");
                 // An empty rule is sent so that it is rejected: no rule at all would allow every command.
                 let rules = rules.split([',', ' ']).filter(|_| !commands.is_empty());
                 let commands = rules.map(str::to_owned).collect();
-                let role = RoleRequest { admin, read, write, watch, channels, commands };
+                let mut role = RoleRequest { admin, read, write, watch, channels, commands };
+                if !replace
+                    && !admin
+                    && let Some(before) = client.users().await?.roles.remove(&name)
+                {
+                    role = keep_unnamed(role, before);
+                }
                 let mut view = client.set_role(&name, &role).await?;
                 view.roles.retain(|other, _| *other == name);
                 AclCliOutput::Roles(view)
             }
             Self::Delete { name } => client.delete_role(&name).await.map(|_| AclCliOutput::Deleted)?,
         }))
+    }
+}
+
+/// Fills in the lists that are not `named`. An administrator's role has none: naming one makes it an ordinary role.
+fn keep_unnamed(named: RoleRequest, before: GrantView) -> RoleRequest {
+    if before.admin {
+        return RoleRequest { admin: named == RoleRequest::default(), ..named };
+    }
+    let or = |named: Vec<String>, before| if named.is_empty() { before } else { named };
+    RoleRequest {
+        admin: false,
+        read: or(named.read, before.read),
+        write: or(named.write, before.write),
+        watch: or(named.watch, before.watch),
+        channels: or(named.channels, before.channels),
+        commands: or(named.commands, before.commands),
     }
 }
 

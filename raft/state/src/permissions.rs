@@ -172,6 +172,17 @@ impl CommandPermission {
 }
 
 impl RolePermissions {
+    /// Whether these rules would let a user of Redis list keys, or subscribe to keyspace notifications.
+    pub(crate) fn reveals_names_in_redis(&self) -> bool {
+        let covers_notifications = |granted: &[u8]| {
+            [KEYSPACE_PREFIX, KEYEVENT_PREFIX].iter().any(|it| it.starts_with(granted) || granted.starts_with(it))
+        };
+        let by_pattern = CommandPermission { name: "PSUBSCRIBE", ..CommandPermission::SUBSCRIBE };
+        self.allows_command(&CommandPermission::SCAN)
+            || [CommandPermission::SUBSCRIBE, by_pattern].iter().any(|it| self.allows_command(it))
+                && self.allowed_prefixes(RequiredAccess::Channel).any(covers_notifications)
+    }
+
     fn allows_command(&self, permission: &CommandPermission) -> bool {
         let mut rules = self.commands.iter().rev().filter_map(|rule| rule.split_at_checked(1));
         let is_allowed = rules.find(|(_, name)| permission.matches_rule(name)).is_some_and(|(sign, _)| sign == "+");

@@ -186,6 +186,8 @@ rules! {
         SmallListsAndSetsArePacked,
         /// Eviction by use places half of each sample by bytes. Before, it rarely met a few large keys among many small.
         EvictionSamplesByBytes,
+        /// A restored key without a deadline gets none. Before, it got its namespace's default TTL.
+        RestoredKeysKeepDeadlines,
     ],
 }
 

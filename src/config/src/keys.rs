@@ -7,15 +7,24 @@ use super::settings::{SETTINGS, SettingSpec};
 const ENV_PREFIX: &str = "STEADFAST_";
 pub(super) const CONFIG_ENV: &str = "STEADFAST_CONFIG";
 /// Environment variables that are no settings of a node, but that other parts of the program read.
-const OTHER_VARIABLES: [&str; 5] = [
+const OTHER_VARIABLES: [&str; 6] = [
     crate::logging::LOG_FILTER_ENV,
     "STEADFAST_ENDPOINTS",
+    "STEADFAST_FENCE",
     steadfast_client::tls::CA_ENV,
     steadfast_client::tls::CERT_ENV,
     steadfast_sys::mutant::MUTANT_ENV_VAR,
 ];
 /// Maximum edit distance for a suggestion.
 const TYPOS_MAX: usize = 2;
+
+/// An unknown environment variable whose name resembles a known one's.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the variable {name} is unknown; did you mean {meant}? Rename or unset it. Nothing was done")]
+pub struct MisspeltVariable {
+    name: String,
+    meant: String,
+}
 
 pub(super) fn unknown_key_hint(message: &str) -> String {
     let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
@@ -28,15 +37,14 @@ pub(super) fn setting_for_variable(variable: &str) -> Option<&'static SettingSpe
     SETTINGS.iter().find(|key| key.name.to_uppercase() == name)
 }
 
-/// Returns warnings about unknown `STEADFAST_` environment variables: all of them when a node starts, otherwise only
-/// those that resemble a known one.
+/// Returns the names of the unknown `STEADFAST_` environment variables. It fails if one resembles a known variable: that
+/// one's default would apply, which may be another cluster's address.
 ///
 /// Kubernetes injects variables such as `STEADFAST_SERVICE_HOST` and `STEADFAST_PORT_7301_TCP` for a service called
 /// steadfast. Those are ignored.
-pub fn unknown_variable_warnings(
+pub fn find_unknown_variables(
     environment: impl Iterator<Item = (OsString, OsString)>,
-    is_node: bool,
-) -> Vec<String> {
+) -> Result<Vec<String>, MisspeltVariable> {
     let own = SETTINGS.iter().map(|key| format!("{ENV_PREFIX}{}", key.name.to_uppercase()));
     let others = OTHER_VARIABLES.iter().chain([&CONFIG_ENV]).map(|name| (*name).to_owned());
     let known: Vec<String> = own.chain(others).collect();
@@ -44,12 +52,9 @@ pub fn unknown_variable_warnings(
         .filter_map(|(name, _)| name.to_str().filter(|name| name.starts_with(ENV_PREFIX)).map(str::to_owned));
     let is_service = |name: &str| name.split('_').any(|word| word == "SERVICE" || word == "PORT");
     ours.filter(|name| !known.contains(name) && !is_service(name))
-        .filter_map(|name| {
-            let says = format!("{name} is unknown and has no effect");
-            match closest_match(&name, known.iter().map(String::as_str)) {
-                Some(meant) => Some(format!("{says}; did you mean {meant}?")),
-                None => is_node.then_some(says),
-            }
+        .map(|name| match closest_match(&name, known.iter().map(String::as_str)) {
+            Some(meant) => Err(MisspeltVariable { name, meant: meant.to_owned() }),
+            None => Ok(name),
         })
         .collect()
 }
@@ -114,7 +119,7 @@ mod tests {
             let named: Vec<_> = words.filter(|word| word.starts_with(ENV_PREFIX)).collect();
             assert!(1 < named.len());
             let variables = named.into_iter().map(|name| (name.into(), "x".into()));
-            assert_eq!(unknown_variable_warnings(variables, true), [""; 0]);
+            assert_eq!(find_unknown_variables(variables), Ok(Vec::new()));
             assert!(file.contains(concat!("steadfast:", env!("CARGO_PKG_VERSION"))));
         }
         toml::from_str::<ConfigLayer>(include_str!("../../../deploy/steadfast.toml")).expect("good settings");
@@ -125,18 +130,19 @@ mod tests {
 
     #[test]
     fn misspelt_settings_get_suggestions() {
-        let said = |name: &str, is_node| unknown_variable_warnings([(name.into(), "x".into())].into_iter(), is_node);
-        let one = |name: &str| said(name, false);
-        assert!(one("STEADFAST_ENDPOINT")[0].contains("mean STEADFAST_ENDPOINTS?"));
-        assert!(one("STEADFAST_TOKN_FILE")[0].contains("mean STEADFAST_TOKEN_FILE?"));
-        assert!(one("STEADFAST_TOKEN")[0].contains("mean STEADFAST_TOKEN_FILE?"));
-        for fine in ["STEADFAST_ENDPOINTS", "STEADFAST_SERVICE_HOST", "STEADFAST_TEST_SEED", "PATH"] {
-            assert_eq!(one(fine), [""; 0], "{fine}");
+        let find = |name: &str| find_unknown_variables([(name.into(), "x".into())].into_iter());
+        for (typed, meant) in [
+            ("STEADFAST_ENDPOINT", "STEADFAST_ENDPOINTS"),
+            ("STEADFAST_TOKN_FILE", "STEADFAST_TOKEN_FILE"),
+            ("STEADFAST_TOKEN", "STEADFAST_TOKEN_FILE"),
+            ("STEADFAST_FENSE", "STEADFAST_FENCE"),
+            ("STEADFAST_MEMROY_MAX", "STEADFAST_MEMORY_MAX"),
+        ] {
+            assert_eq!(find(typed).expect_err(typed).meant, meant);
         }
-        assert_eq!(said("STEADFAST_VERSION", true), ["STEADFAST_VERSION is unknown and has no effect"]);
-        assert!(said("STEADFAST_MEMROY_MAX", true)[0].contains("mean STEADFAST_MEMORY_MAX?"));
-        for fine in ["STEADFAST_DATA", "STEADFAST_LOG", "STEADFAST_PORT_7301_TCP_ADDR", "PATH"] {
-            assert_eq!(said(fine, true), [""; 0], "{fine}");
+        assert_eq!(find("STEADFAST_VERSION"), Ok(vec!["STEADFAST_VERSION".to_owned()]));
+        for fine in ["STEADFAST_ENDPOINTS", "STEADFAST_SERVICE_HOST", "STEADFAST_PORT_7301_TCP_ADDR", "PATH"] {
+            assert_eq!(find(fine), Ok(Vec::new()), "{fine}");
         }
         assert_eq!(unknown_key_hint("unknown field `memroy_max`, expected"), "; did you mean `memory_max`?");
         assert_eq!(unknown_key_hint("unknown field `token`, expected"), "; did you mean `token_file`?");

@@ -25,7 +25,7 @@ Every flag is also an environment variable and a settings file key: --memory-max
 STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags override the environment, which
 overrides the file. These settings have no flag: heartbeat_ms (100), election_ms_min (400),
 election_ms_max (600), segment_bytes (64MiB), segments_max (32) or more with much data,
-log_memory_bytes_max (192MiB), redis_timeout_ms (4000), redis_close_on_timeout (false),
+log_memory_bytes_max (192MiB), redis_timeout_ms (4000), redis_close_on_timeout (true),
 redis_split_multi_key (false), redis_lease_reads (false), order_per_shard (false),
 idempotency_ttl_ms (600000), scrub_interval_ms (3600000), hold_upgrade (false),
 cluster_shards (automatic), correctness_probe (true), script_timeout_ms (5000),

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 pub use self::check::read_token_file;
 pub use self::derived::{PipelineOrder, RedisTimeout, TlsSettings};
 pub use self::error::ConfigError;
-pub use self::keys::unknown_variable_warnings;
+pub use self::keys::{MisspeltVariable, find_unknown_variables};
 pub use self::layer::{HELP, ServerFlags};
 pub use self::settings::ValidatedConfig;
 use self::settings::{ConfigLayer, Sources};

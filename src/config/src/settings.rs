@@ -427,9 +427,9 @@ settings! {
 
     #[arg(skip)]
     redis_close_on_timeout: Switch => bool {
-        unit: "true or false", default: "false", example: "true",
-        meaning: "close a Redis connection [instead of replying](use/redis.md#failover) that a shard is unavailable or an \
-                  outcome unknown",
+        unit: "true or false", default: "true", example: "false",
+        meaning: "close a Redis connection [instead of replying](use/redis.md#failover) that a shard is unavailable, if \
+                  nothing of its pipeline was applied",
         check: |set, _| Ok(set.is_on()),
     }
 

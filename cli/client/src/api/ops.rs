@@ -4,7 +4,7 @@
 //! under another name: `"key64": "_w"`, `"value64": "AAE"`.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::key::{Shown, from_key64, shown};
 use super::number::Exact;
@@ -160,10 +160,12 @@ pub struct IncrOp {
     #[schemars(regex(pattern = BASE64URL))]
     pub key64: Option<String>,
     /// The amount to add. Default: 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "not_null", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Exact<i64>")]
     pub by: Option<Exact<i64>>,
     /// The initial value if the key does not exist. Default: 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "not_null", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Exact<i64>")]
     pub initial: Option<Exact<i64>>,
     /// The minimum allowed result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -181,6 +183,11 @@ pub struct IncrOp {
     /// A precondition on the key. Not allowed in a transaction, which has its own conditions.
     #[serde(default, rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Must>,
+}
+
+/// Reads a field that may be left out, but not be null: a script that lacks an amount must not add the default.
+fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Exact<i64>>, D::Error> {
+    Exact::deserialize(deserializer).map(Some)
 }
 
 /// A precondition on a key. Give exactly one of the two fields.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::key::{PATH_ESCAPE_SET, percent_decode};
 use super::number::Exact;
+use super::schema::DURATION;
 
 /// Where sessions are opened and listed.
 pub const SESSIONS_PATH: &str = "/v1/sessions";
@@ -36,6 +37,17 @@ pub struct SessionView {
     /// The same for its ephemeral keys, with invalid UTF-8 replaced. One that is gone stays listed for seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
+}
+
+/// The optional body of `POST /v1/sessions`. Give the TTL once: in one of these fields, or in the query.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SessionRequest {
+    /// The TTL, such as `60s`.
+    #[schemars(regex(pattern = DURATION))]
+    pub ttl: Option<String>,
+    /// The TTL in milliseconds.
+    pub ttl_ms: Option<Exact<u64>>,
 }
 
 /// A sequential key that was stored.

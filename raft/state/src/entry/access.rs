@@ -106,7 +106,14 @@ impl UserDirectory {
     /// Returns a user's rights, from its roles and its direct grants.
     pub fn rights_of(&self, user: &UserRecord) -> UserRights {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-        UserRights(roles.chain([&user.direct_grant]).cloned().collect())
+        // Redis's rules have no word for watching, which reveals names. So it goes with another way to learn them.
+        let own = &user.direct_grant;
+        let own = if own.watch.is_empty() || own.reveals_names_in_redis() {
+            Arc::clone(own)
+        } else {
+            Arc::new(RolePermissions { watch: Vec::new(), ..RolePermissions::clone(own) })
+        };
+        UserRights(roles.cloned().chain([own]).collect())
     }
 
     pub fn encoded_bytes(&self) -> usize {

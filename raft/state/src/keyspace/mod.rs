@@ -379,7 +379,15 @@ impl Keyspace {
         changes: &'a mut AppliedKeyChanges,
         context: CommandContext,
     ) -> KeyspaceWriteView<'a> {
-        KeyspaceWriteView { keyspace: self, changes, changed: false, context, operation: "", reads_as: None }
+        KeyspaceWriteView {
+            keyspace: self,
+            changes,
+            changed: false,
+            context,
+            operation: "",
+            reads_as: None,
+            gives_default_ttls: true,
+        }
     }
 
     /// Stores `stored`, and returns what was under its key before.
@@ -546,6 +554,8 @@ pub struct KeyspaceWriteView<'a> {
     operation: &'static str,
     /// What the keys that the command reads are noted as.
     reads_as: Option<LookupKind>,
+    /// Whether keys that are stored without a deadline get their namespace's default.
+    gives_default_ttls: bool,
 }
 
 impl KeyspaceWriteView<'_> {

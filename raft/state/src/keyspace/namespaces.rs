@@ -258,8 +258,17 @@ impl KeyspaceWriteView<'_> {
     /// its session decides how long it lives.
     pub(crate) fn default_deadline(&self, key: &Key) -> Option<LogTime> {
         let ttl = self.keyspace.namespaces.for_key(key.sort_key())?.default_ttl;
-        ttl.filter(|_| self.keyspace.session_write.is_none() && !self.keyspace.is_following())
-            .map(|ttl| self.deadline_after(ttl))
+        ttl.filter(|_| {
+            self.gives_default_ttls && self.keyspace.session_write.is_none() && !self.keyspace.is_following()
+        })
+        .map(|ttl| self.deadline_after(ttl))
+    }
+
+    /// Stores a key as a backup has it, with `store`.
+    pub(crate) fn restore(&mut self, store: impl FnOnce(&mut Self)) {
+        self.gives_default_ttls = !self.follows(Rule::RestoredKeysKeepDeadlines);
+        store(self);
+        self.gives_default_ttls = true;
     }
 
     /// Overwrites a key with a value of any type. As with `SET`, the default deadline applies even if the key had none.

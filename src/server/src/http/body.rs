@@ -6,7 +6,6 @@
 //!
 //! Large bodies wait for memory: see [`super::upload`].
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -19,9 +18,11 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Map;
 use steadfast_client::api::problem::Problem;
-use steadfast_codec::CollectMap;
+use steadfast_codec::limits;
 use steadfast_codec::types::Value;
 use steadfast_service::Node;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -29,7 +30,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::problem::ErrorCode;
 
 /// Maximum body size of a request that needs no body.
-const EMPTY_BYTES_MAX: usize = 1 << 10;
+const SMALL_BYTES_MAX: usize = 1 << 10;
 /// Most bytes of a body's unread remainder that are discarded.
 const DRAIN_BYTES_MAX: u64 = 1 << 20;
 /// Timeout for discarding a body's unread remainder, which delays the response.
@@ -161,51 +162,29 @@ pub(super) fn parse_json_object<T: DeserializeOwned>(body: &[u8], example: &str)
 }
 
 /// Parses a JSON body. Errors include line and column.
-pub(super) fn parse_json_body<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Box<Problem>> {
+pub(super) fn parse_json_body<'a, T: Deserialize<'a>>(body: &'a [u8], example: &str) -> Result<T, Box<Problem>> {
     serde_json::from_slice(body).map_err(|error| ErrorCode::BadJson.with_hint(error.to_string(), example))
 }
 
-/// Takes the body of a request that needs none: nothing, or an empty object.
-pub(super) async fn read_empty_body(
-    headers: &HeaderMap,
-    body: Body,
-    example: &str,
-    deadline: Instant,
-) -> Result<(), Box<Problem>> {
-    check_length_and_encoding(headers, EMPTY_BYTES_MAX)?;
-    let body = read_body(body, EMPTY_BYTES_MAX, deadline).await?;
-    if body.is_empty() {
+/// Whether a body says nothing. JSON libraries send `null` or `{}` for that.
+pub(super) fn is_blank(body: &[u8]) -> bool {
+    body.trim_ascii().is_empty()
+        || serde_json::from_slice::<Option<Map<_, _>>>(body).is_ok_and(|fields| fields.is_none_or(|it| it.is_empty()))
+}
+
+/// Takes the body of a request that needs none.
+pub(super) async fn read_empty_body(headers: &HeaderMap, body: Body) -> Result<(), Box<Problem>> {
+    let body = read_small_body(headers, body, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await?;
+    if is_blank(&body) {
         return Ok(());
     }
-    require_json_type(headers, example)?;
-    require_empty_json_object(&body, example)
+    Err(ErrorCode::BadJson.with_hint("this request takes no body", "put its parameters into the URL's query"))
 }
 
-fn require_empty_json_object(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
-    match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body) {
-        Ok(asked) if asked.is_empty() => Ok(()),
-        Ok(_) | Err(_) => Err(ErrorCode::BadJson.with_hint("this request takes no fields in its body", example)),
-    }
-}
-
-/// Reads the fields of a small JSON object or form, where a caller may have put what belongs in the query. Names are in
-/// lower case, and fields that are empty or 0 are left out. Any other body has no fields, and is no error.
-pub(super) async fn read_stray_fields(body: Body, deadline: Instant) -> Result<BTreeMap<String, String>, Box<Problem>> {
-    let bytes = match read_body(body, EMPTY_BYTES_MAX, deadline).await {
-        Ok(bytes) => bytes,
-        Err(problem) if problem.status == StatusCode::PAYLOAD_TOO_LARGE => Bytes::new(),
-        Err(problem) => return Err(problem),
-    };
-    let field = |name: &str, value: &str| (name.to_ascii_lowercase(), value.trim().trim_matches('"').to_owned());
-    let mut fields = match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&bytes) {
-        Ok(object) => object.iter().map(|(name, value)| field(name, &value.to_string())).collect_map(),
-        Err(_not_json) => {
-            let pairs = str::from_utf8(&bytes).unwrap_or_default().split('&').filter_map(|it| it.split_once('='));
-            pairs.map(|(name, value)| field(name, value)).collect_map()
-        }
-    };
-    fields.retain(|_, value| !matches!(value.as_str(), "" | "0" | "null"));
-    Ok(fields)
+/// Reads a body that has a few fields at most.
+pub(super) async fn read_small_body(headers: &HeaderMap, body: Body, deadline: Instant) -> Result<Bytes, Box<Problem>> {
+    check_length_and_encoding(headers, SMALL_BYTES_MAX)?;
+    read_body(body, SMALL_BYTES_MAX, deadline).await
 }
 
 /// Rejects an encoded body (such as gzip): the encoding would not be stored, so readers would get
@@ -349,12 +328,13 @@ mod tests {
         assert_eq!(started.elapsed().as_secs(), 5);
     }
 
-    #[test]
-    fn bodyless_http_routes_accept_only_an_empty_json_object() {
-        let check = |body: &str| require_empty_json_object(body.as_bytes(), "").map_err(|problem| problem.status);
-        assert_eq!(check("{}"), Ok(()));
-        for bad in ["[]", "{", r#"{"node": 2}"#, "null"] {
-            assert_eq!(check(bad), Err(400), "{bad}");
+    #[tokio::test]
+    async fn bodyless_http_routes_accept_only_a_blank_body() {
+        let check =
+            async |body: &'static str| read_empty_body(&HeaderMap::new(), body.into()).await.map_err(|it| it.status);
+        assert_eq!([check("{}").await, check("null").await], [Ok(()); 2]);
+        for bad in ["[]", "{", r#"{"node": 2}"#] {
+            assert_eq!(check(bad).await, Err(400), "{bad}");
         }
     }
 

@@ -23,9 +23,12 @@ pub(super) fn parse_modifiers(route: &HttpRoute, request: &Request) -> Result<Op
     if ["GET", "HEAD"].contains(&route.method) || route.name == "mget" {
         return Ok(None);
     }
+    if !route.takes_modifiers && headers.contains_key(FENCE) {
+        return Err(ErrorCode::BadFence.with_detail(format!("{} {} cannot be fenced", route.method, route.path)));
+    }
+    check_headers_are_read(route, headers)?;
     if !route.takes_modifiers {
-        let refusal = || ErrorCode::BadFence.with_detail(format!("{} {} cannot be fenced", route.method, route.path));
-        return if headers.contains_key(FENCE) { Err(refusal()) } else { Ok(None) };
+        return Ok(None);
     }
     let query = QueryParams::pick(request.uri(), &QueryParam::MODIFIERS)?;
     let modifiers = WriteModifiers {
@@ -36,6 +39,19 @@ pub(super) fn parse_modifiers(route: &HttpRoute, request: &Request) -> Result<Op
         restore_attempt: None,
     };
     Ok(Some(modifiers).filter(|it| *it != WriteModifiers::default()))
+}
+
+/// Refuses a header of ours that a write's route does not read. It may be a misspelt guard.
+fn check_headers_are_read(route: &HttpRoute, headers: &HeaderMap) -> Result<(), Box<Problem>> {
+    let own: &[&str] = match route.name {
+        "import" => &[header::IMPORT_PART, header::IMPORT_SINCE, header::IMPORT_IN_DOUBT],
+        _ if route.takes_modifiers => &[header::FENCE, header::OUTER_FENCES],
+        _ => &[],
+    };
+    let is_unread = |name: &&str| name.starts_with("steadfast-") && *name != header::ROUTE && !own.contains(name);
+    let Some(name) = headers.keys().map(HeaderName::as_str).find(is_unread) else { return Ok(()) };
+    let detail = format!("{} {} does not read the header {name}", route.method, route.path);
+    Err(ErrorCode::BadParameter.with_hint(detail, "leave it out; a fencing token goes into Steadfast-Fence"))
 }
 
 fn parse_fence(headers: &HeaderMap) -> Result<Option<Fence>, Box<Problem>> {

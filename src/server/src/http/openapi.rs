@@ -183,7 +183,7 @@ fn describe_operation(route: &HttpRoute, schemas: &mut SchemaGenerators) -> Valu
     }
     if let Some(content) = describe_body_content(route.body, &mut schemas.requests) {
         // An empty message is one, too.
-        let required = !["publish", "acquireLock"].contains(&route.name);
+        let required = !["publish", "acquireLock", "openSession"].contains(&route.name);
         operation["requestBody"] = json!({ "required": required, "content": content });
     }
     let mut responses = Map::new();
@@ -375,6 +375,10 @@ fn openapi_list_and_bulk_params() -> Value {
         "by": {
             "name": "by", "in": "query", "description": "What the keys are ranked by.",
             "schema": { "type": "string", "enum": ["bytes", "uses"], "default": "bytes" },
+        },
+        "skip_ephemeral": {
+            "name": "skip_ephemeral", "in": "query", "description": "Whether to leave out ephemeral keys.",
+            "schema": { "type": "boolean" },
         },
         "values": {
             "name": "values", "in": "query", "description": "Whether to include values.",

@@ -1,5 +1,6 @@
 //! A row of the route table: a handler, who may call it, and its description for OpenAPI.
 
+use axum::body::HttpBody;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, Uri};
 use futures_util::future::BoxFuture;
@@ -8,10 +9,10 @@ use steadfast_codec::types::NodeId;
 use steadfast_state::permissions::RequiredAccess;
 
 use super::app::{HttpConnectionContext, HttpSharedState};
-use super::peers;
 use super::problem::ErrorCode;
 use super::query::{QueryParam, QueryParams};
 use super::response::{HttpHandlerResult, encoded_json_response};
+use super::{body, peers};
 
 type PerNodeHandler = for<'a> fn(&'a HttpSharedState, &'a Uri) -> BoxFuture<'a, HttpHandlerResult>;
 
@@ -145,8 +146,13 @@ impl HttpRoute {
         &self,
         app: &HttpSharedState,
         caller: &HttpConnectionContext,
-        request: Request,
+        mut request: Request,
     ) -> HttpHandlerResult {
+        // Load balancers may send a body with a probe.
+        if matches!(self.body, BodyKind::None) && !request.body().is_end_stream() && !self.is_public() {
+            let sent = std::mem::take(request.body_mut());
+            Box::pin(body::read_empty_body(request.headers(), sent)).await?;
+        }
         match self.handler {
             RouteHandler::View(show) => {
                 // Load balancers add arbitrary parameters to probes.

@@ -32,7 +32,7 @@ use steadfast_client::api::namespace::{NamespaceRequest, NamespacesView};
 use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
 use steadfast_client::api::routing::Routing;
 use steadfast_client::api::session::{
-    LockGrant, LockView, LocksView, ObserveEvent, SequentialKey, SessionView, SessionsView,
+    LockGrant, LockView, LocksView, ObserveEvent, SequentialKey, SessionRequest, SessionView, SessionsView,
 };
 use steadfast_client::api::txn::{TxnAnswer, TxnRequest};
 use steadfast_client::api::users::{
@@ -228,6 +228,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
             "cursor",
             "limit",
             "values",
+            "skip_ephemeral",
             "consistency",
             "db",
             "timeout",
@@ -310,6 +311,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("POST", "/v1/sessions", "openSession", call!(sessions::open))
         .summary("Opens a session.")
         .with_session_defaults(RequiredAccess::Write, &["session_ttl", "timeout"])
+        .body(json_body::<SessionRequest>())
         .responses(&[(201, "The session.", json_body::<SessionView>())]),
     declare_route("GET", "/v1/sessions", "sessions", call!(sessions::list))
         .summary("Lists the user's sessions, or all for an administrator.")

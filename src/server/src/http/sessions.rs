@@ -8,7 +8,8 @@ use axum::response::{IntoResponse, Response};
 use steadfast_client::api::key::percent_decode;
 use steadfast_client::api::problem::Problem;
 use steadfast_client::api::session::{
-    ClaimView, ListedLock, LockGrant, LockView, LocksView, SESSIONS_PATH, SHARED_PERMITS, SessionView, SessionsView,
+    ClaimView, ListedLock, LockGrant, LockView, LocksView, SESSIONS_PATH, SHARED_PERMITS, SessionRequest, SessionView,
+    SessionsView,
 };
 use steadfast_client::api::units;
 use steadfast_codec::limits;
@@ -29,6 +30,7 @@ use super::response::{HttpHandlerResult, is_mutating, json_response};
 use super::{auth, body, kv};
 
 const TTL_DEFAULT: &str = "10s";
+const OPEN_EXAMPLE: &str = "add ?ttl=60s to the URL, or send {\"ttl\": \"60s\"}";
 
 const _: () = assert!(SHARED_PERMITS == limits::LOCK_HOLDERS_MAX);
 
@@ -42,15 +44,14 @@ pub(super) async fn open(app: &HttpSharedState, _: &HttpConnectionContext, mut r
     let sent = std::mem::take(request.body_mut());
     let (query, timeout) = parse_query(&request, &[QueryParam::Ttl])?;
     let deadline = Instant::now() + timeout;
-    let ttl = match query.get(QueryParam::Ttl) {
-        Some(text) => parse_ttl(text)?,
-        None => {
-            // A caller that got a shorter TTL than it has sent would work on under locks that it has lost. Earlier
-            // releases took any body, so one without a valid TTL is no error.
-            let mut fields = body::read_stray_fields(sent, deadline).await?;
-            let asked = fields.remove("ttl").or_else(|| fields.get("ttl_ms").map(|ms| format!("{ms}ms")));
-            asked.and_then(|text| parse_ttl(&text).ok()).map_or_else(|| parse_ttl(TTL_DEFAULT), Ok)?
-        }
+    let sent = body::read_small_body(request.headers(), sent, deadline).await?;
+    let SessionRequest { ttl, ttl_ms } =
+        if body::is_blank(&sent) { SessionRequest::default() } else { body::parse_json_object(&sent, OPEN_EXAMPLE)? };
+    let asked = [query.get(QueryParam::Ttl).map(str::to_owned), ttl, ttl_ms.map(|ms| format!("{}ms", ms.0))];
+    let ttl = match &Vec::from_iter(asked.into_iter().flatten())[..] {
+        [] => parse_ttl(TTL_DEFAULT)?,
+        [text] => parse_ttl(text)?,
+        _ => return Err(ErrorCode::BadTtl.with_hint("the TTL is given twice", OPEN_EXAMPLE)),
     };
     let session = app.node.sessions().open(ttl, deadline).await.map_err(write_problem(app))?;
     Ok(json_response(StatusCode::CREATED, &session_view(session)))
@@ -151,14 +152,9 @@ pub(super) async fn release(
 ) -> HttpHandlerResult {
     let (query, timeout) = parse_query(&request, &[QueryParam::Fence, QueryParam::Sequence, QueryParam::Session])?;
     let node = with_idempotency_key(app, &request, &query)?;
-    let mut token = query.number::<u64>(QueryParam::Fence)?;
+    let token = query.number::<u64>(QueryParam::Fence)?;
     let (lock, session) = (parse_lock_name(request.uri())?, parse_session(&query)?);
     let deadline = Instant::now() + timeout;
-    if token.is_none() {
-        // Without its token, a late release would free a later grant.
-        let fields = body::read_stray_fields(request.into_body(), deadline).await?;
-        token = fields.get("fence").and_then(|text| text.parse().ok());
-    }
     let mut draining = caller.draining.clone();
     node.sessions()
         .release_lock(LockRelease { lock, session, token }, deadline, Box::pin(draining.wait_for_end()))

@@ -84,23 +84,21 @@ fn exports_and_imports_carry_databases_long_keys_and_the_empty_key() {
 }
 
 #[test]
-fn a_session_gets_the_ttl_of_its_body_unless_the_query_has_one() {
+fn a_session_gets_the_ttl_that_was_sent_or_is_refused() {
     run_test_on_in_memory_http(1, async |connection| {
-        let padded = format!("{{}}{}", " ".repeat(9_000));
         for (query, body, ttl_ms) in [
-            ("", r#"{"ttl": "1m"}"#, 60_000),
-            ("", r#"{"Name": "job", "TTL": "30s"}"#, 30_000),
-            ("", r#"{"ttl_ms": 20000}"#, 20_000),
-            ("", "name=job&ttl=1m\n", 60_000),
-            ("", r#"{"ttl": 60}"#, 10_000),
-            ("?ttl=5s", r#"{"ttl": 60}"#, 5_000),
-            ("", r#"{"name": "job", "ttl": null, "ttl_ms": 0}"#, 10_000),
-            ("", "null", 10_000),
-            ("", padded.as_str(), 10_000),
+            ("", r#"{"ttl": "1m"}"#, Some(60_000)),
+            ("", r#"{"ttl_ms": 20000}"#, Some(20_000)),
+            ("?ttl=5s", "{}", Some(5_000)),
+            ("", "null", Some(10_000)),
+            ("", r#"{"Name": "job", "TTL": "30s"}"#, None),
+            ("", "name=job&ttl=1m\n", None),
+            ("", r#"{"ttl": 60}"#, None),
+            ("?ttl=5s", r#"{"ttl": "1m"}"#, None),
         ] {
             let answer = connection.request_text("admin", &format!("POST /v1/sessions{query}"), body).await;
             let answer: Value = serde_json::from_str(&answer).unwrap();
-            assert_eq!(answer["ttl_ms"].as_u64(), Some(ttl_ms), "{body:.50}");
+            assert_eq!((answer["ttl_ms"].as_u64(), answer["status"] == 400), (ttl_ms, ttl_ms.is_none()), "{body}");
         }
     });
 }
@@ -111,7 +109,7 @@ fn a_release_does_not_overlook_the_fence_in_its_body() {
         let session = send(connection, "POST /v1/sessions?ttl=1h", Value::Null).await;
         let lock = format!("/v1/locks/job?session={}", session["id"]);
         let fence = send(connection, &format!("POST {lock}"), Value::Null).await["fence"].as_u64().unwrap();
-        for (body, status) in [(json!({ "fence": fence - 1 }), 409), (json!({ "fence": fence }), 204)] {
+        for (body, status) in [(json!({ "fence": fence - 1 }), 400), (json!({}), 204)] {
             let response = connection.send_request(Some("admin"), &format!("DELETE {lock}"), &body.to_string()).await;
             assert_eq!(response.status().as_u16(), status, "{body}");
         }

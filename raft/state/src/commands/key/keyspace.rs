@@ -97,6 +97,10 @@ impl KeyspaceCommand {
         let dbs = match (self, args) {
             (Self::Keys, _) => return check_listing(args.first().map_or(&b"*"[..], |pattern| &pattern[..])),
             (Self::Scan, _) => return check_listing(KeyScanArgs::parse(args).map_or(&b"*"[..], |scan| scan.pattern)),
+            // Enough draws list all names.
+            (Self::RandomKey, _) => {
+                rights.in_db(db).check_access(&CommandPermission::SCAN, [&b""[..]]).map(|()| [db; 2])?
+            }
             (Self::SwapDb, [one, other]) => parse_swapped([one, other]).unwrap_or([db; 2]),
             _ => [db; 2],
         };

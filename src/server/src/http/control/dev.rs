@@ -7,15 +7,14 @@ use axum::extract::Request;
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderValue, StatusCode};
 use steadfast_client::api::problem::Problem;
-use steadfast_codec::limits;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::dev_link::{DevLink, DevNodeAction, DevReply, DevRequest};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
+use crate::http::auth;
 use crate::http::problem::ErrorCode;
 use crate::http::query::QueryParams;
 use crate::http::response::{HttpHandlerResult, json_response};
-use crate::http::{auth, body};
 
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -34,12 +33,11 @@ pub(in crate::http) async fn control_process(
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let (head, body) = request.into_parts();
+    let (head, _) = request.into_parts();
     auth::check_origin(&head.headers)?;
     let link = require_dev(app)?;
     let request = parse_path(head.uri.path())?;
     QueryParams::parse(&head.uri, &[])?;
-    body::read_empty_body(&head.headers, body, "send no body", Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await?;
     relay(link, caller, request).await
 }
 

@@ -48,7 +48,6 @@ const JOIN_EXAMPLE: &str = "send {\"peer\": \"d:7401\"} as application/json; add
 const REPLICAS_EXAMPLE: &str = "send {\"replicas\": 5} as application/json";
 const MERGE_EXAMPLE: &str = "send {\"with\": 2} as application/json";
 const SHARDING_EXAMPLE: &str = "send {\"auto\": true} as application/json";
-const EMPTY_EXAMPLE: &str = "send no body, or {} as application/json";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct MembershipRequestOptions {
@@ -175,12 +174,11 @@ pub(in crate::http) async fn remove_nodes(
     caller: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
-    let (head, body) = request.into_parts();
+    let (head, _) = request.into_parts();
     auth::check_origin(&head.headers)?;
     let node = node_id_from_path(head.uri.path())?;
     let query = QueryParams::parse(&head.uri, &[&CHANGE_PARAMETERS[..], &[QueryParam::With]].concat())?;
     let options = MembershipRequestOptions::from_query(&query, caller.client.address, Instant::now())?;
-    body::read_empty_body(&head.headers, body, EMPTY_EXAMPLE, options.deadline).await?;
     let asked = match query.get(QueryParam::With) {
         None => MembershipChangeRequest::Remove { node },
         Some(others) => {
@@ -211,10 +209,9 @@ pub(in crate::http) async fn handle_bodiless_member_change(
     asked: MembershipChangeRequest,
 ) -> HttpHandlerResult {
     let started = Instant::now();
-    let (head, body) = request.into_parts();
+    let (head, _) = request.into_parts();
     auth::check_origin(&head.headers)?;
     let options = MembershipRequestOptions::parse(&head.uri, caller.client.address, started)?;
-    body::read_empty_body(&head.headers, body, EMPTY_EXAMPLE, options.deadline).await?;
     dry_run_or_begin_change(&app.node, &asked, &options).await
 }
 

@@ -29,7 +29,6 @@ const SNAPSHOT_TIMEOUT_DEFAULT: Duration = limits::TIMEOUT_MAX;
 const SNAPSHOT_POLL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
 
 const TRANSFER_EXAMPLE: &str = "send {\"to\": 2} as application/json";
-const SNAPSHOT_EXAMPLE: &str = "send no body, or {} as application/json";
 
 /// Transfers a shard's leadership.
 pub(in crate::http) async fn transfer_leadership(
@@ -57,12 +56,11 @@ pub(in crate::http) async fn take_snapshot(
     request: Request,
 ) -> HttpHandlerResult {
     let (node, started) = (&app.node, Instant::now());
-    let (head, body) = request.into_parts();
+    let (head, _) = request.into_parts();
     auth::check_origin(&head.headers)?;
     let shard = shard_id_from_path(head.uri.path())?;
     let query = QueryParams::parse(&head.uri, &[QueryParam::Timeout])?;
     let deadline = started + query.timeout(SNAPSHOT_TIMEOUT_DEFAULT)?;
-    body::read_empty_body(&head.headers, body, SNAPSHOT_EXAMPLE, deadline).await?;
     let covered = node.admin().take_snapshot(shard, deadline).await.map_err(|error| snapshot_problem(&error))?;
     snapshot_response(app, shard, covered.index)
 }

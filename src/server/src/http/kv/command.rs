@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, Uri};
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::Value;
+use serde_json::value::RawValue;
 use steadfast_client::api::command::Word;
 use steadfast_client::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
@@ -63,8 +62,8 @@ impl HttpCommandQueryParams {
 
 /// Reads the body: the command's name and its arguments.
 pub(super) fn parse_body_args(bytes: &[u8]) -> Result<Vec<Bytes>, Box<Problem>> {
-    let words: Vec<Value> = body::parse_json_body(bytes, EXAMPLE)?;
-    let words: Option<Vec<_>> = words.iter().map(arg_bytes).collect();
+    let words: Vec<&RawValue> = body::parse_json_body(bytes, EXAMPLE)?;
+    let words: Option<Vec<_>> = words.into_iter().map(arg_bytes).collect();
     let words = words.filter(|words| !words.is_empty());
     words.ok_or_else(|| bad_command_error("a command is its name and its words: texts and numbers".to_owned()))
 }
@@ -96,12 +95,12 @@ pub(super) async fn authorize_and_parse_call(
     node.commands().parse_call_or_stand_in(db, &words[0], rest).map_err(|why| bad_command_error(why.to_string()))
 }
 
-/// Returns an argument's bytes. Numbers are taken as written: `1.5` equals `"1.5"`.
-fn arg_bytes(word: &Value) -> Option<Bytes> {
-    if let Value::Number(number) = word {
-        return Some(number.to_string().into());
+/// Returns an argument's bytes. Numbers are taken as written: `1.10` equals `"1.10"`.
+fn arg_bytes(word: &RawValue) -> Option<Bytes> {
+    if word.get().starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
+        return Some(Bytes::copy_from_slice(word.get().as_bytes()));
     }
-    Word::deserialize(word).ok()?.to_bytes().map(Bytes::from)
+    serde_json::from_str::<Word>(word.get()).ok()?.to_bytes().map(Bytes::from)
 }
 
 /// Returns a reply in a form that fits JSON, or why the command was not executed.

@@ -281,10 +281,10 @@ error_codes! {
     /// the import stopped; only lines before the reported one were imported
     ImportStopped = "import-stopped", 409, "The import stopped partway",
         advice: "fix the cause, and resume from that line with `first_line`";
-    /// a listed node already belongs to a cluster
-    InitConflict = "init-conflict", 409, "A node already belongs to a cluster",
+    /// a listed node already belongs to a cluster, or runs another release
+    InitConflict = "init-conflict", 409, "These nodes cannot form a cluster",
         advice: "see [bootstrapping](operate/linux.md#bootstrap)",
-        hint: "see `steadfast cluster status`; a node can belong to only one cluster. If an \
+        hint: "all nodes must run one release, and belong to no other cluster: see `steadfast cluster status`. If an \
             earlier list was wrong, see docs/operate/linux.md";
     /// a listed node is unreachable; nothing changed
     InitNotBegun = "init-not-begun", 503, "The cluster was not bootstrapped",
@@ -418,7 +418,9 @@ error_codes! {
     /// a node on an older release does not support this operation
     OldRelease = "old-release", 503, "A node runs an earlier release",
         advice: "upgrade all nodes; `steadfast node list` shows the version of each",
-        hint: "upgrade it: `steadfast node list` shows the version of each; if the upgrade is held open, `steadfast cluster finish-upgrade`";
+        hint: "`steadfast node list` shows each node's release. Upgrade those of the previous release, or run \
+            `steadfast cluster finish-upgrade` if that is held open. Take an older cluster through each release, or stop \
+            all its nodes and start them with this one";
     /// the write may or may not have taken effect
     OutcomeUnknown = "outcome-unknown", 504 | 500, "The write may or may not have taken effect",
         advice: "read the key back: see [outcomes](start/guarantees.md#outcomes-of-a-write)",
