@@ -106,21 +106,31 @@ for (const colour of ["red", "green"]) {
 
 // Service discovery
 
-// Keeps a session alive while `work` runs, and then closes it.
+// Keeps a session alive while `work` runs, and then closes it. The process exits if the session is lost.
 async function withSession(work) {
   const { id } = await (await call("POST", "/v1/sessions?ttl=10s")).json();
-  const keeper = setInterval(() => call("POST", `/v1/sessions/${id}/keep-alive`).catch(console.error), 2_000);
+  let isClosed = false;
+  const keeper = setInterval(async () => {
+    const answer = await call("POST", `/v1/sessions/${id}/keep-alive`).catch(console.error);
+    if (!answer?.ok && !isClosed) throw new Error("the session is lost, with its keys and locks");
+  }, 2_000);
   try {
     return await work(id);
   } finally {
+    isClosed = true;
     clearInterval(keeper);
     await call("DELETE", `/v1/sessions/${id}`);
   }
 }
 
 async function addresses(service) {
-  const page = await (await call("GET", `/v1/kv?prefix=services/${service}/&values=true`)).json();
-  return page.items.map((item) => item.value);
+  const found = [];
+  for (let cursor = ""; ;) {
+    const page = await (await call("GET", `/v1/kv?prefix=services/${service}/&values=true${cursor}`)).json();
+    found.push(...page.items.map((item) => item.value));
+    if (!page.cursor) return found;
+    cursor = `&cursor=${page.cursor}`;
+  }
 }
 
 await withSession(async (session) => {
