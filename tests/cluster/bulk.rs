@@ -176,8 +176,13 @@ fn a_closed_stdout_pipe_is_not_an_error() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     assert_eq!(post_import(&cluster, 0, "", &format!("{MANIFEST}{}", key_lines(2_500))).status, 200);
     for words in [&["export"][..], &["list"], &["list", "-o", "json"], &["completions", "bash"]] {
-        let child = cli_command(&cluster.nodes[0], words, Path::new(".")).spawn();
-        let mut child = child.expect("the program starts");
+        let mut command = cli_command(&cluster.nodes[0], words, Path::new("."));
+        if words[0] == "completions" {
+            // It takes no endpoint.
+            command = std::process::Command::new(command.get_program());
+            command.args(words).stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
+        }
+        let mut child = command.spawn().expect("the program starts");
         drop(child.stdout.take());
         let ended = child.wait_with_output().expect("it is a child of ours");
         let said = String::from_utf8_lossy(&ended.stderr);

@@ -198,7 +198,7 @@ fn status_and_log_warn_of_full_memory_and_an_evicted_import() {
     wait_for_warning(&cluster, "memory is full on n");
 
     run_cli_until_ok(&cluster, &["cluster", "eviction", "lru"], b"");
-    let imported = combined_output(&run_cli_until_ok(&cluster, &["import", "-"], &oversized_csv()));
+    let imported = combined_output(&run_cli_until_ok(&cluster, &["import", "-", "--allow-eviction"], &oversized_csv()));
     assert!(imported.contains("keys were evicted during a recent import"), "{imported}");
     wait_for_warning(&cluster, "keys were evicted during a recent import");
     eventually("eviction has made room", || {

@@ -107,7 +107,8 @@ fn bad_requests_are_refused_and_change_nothing() {
     let long = format!("/v1/kv/{}", "k".repeat(1_025));
     for (node, bad) in (0..3).cycle().zip(BAD) {
         println!("{} {} {:?}", bad.method, bad.target, bad.headers);
-        let response = cluster.client(node).send(bad.method, bad.target, bad.headers, b"v");
+        let body = if bad.method == "PUT" { &b"v"[..] } else { b"" };
+        let response = cluster.client(node).send(bad.method, bad.target, bad.headers, body);
         assert_problem(&response.expect("an answer"), bad.status, bad.code);
     }
     let mut client = cluster.client(1);
@@ -157,7 +158,7 @@ fn clients_that_route_themselves_are_told_where_the_leader_is() {
     for (method, status) in [("PUT", 200), ("GET", 200), ("DELETE", 204), ("HEAD", 404)] {
         let send = |node: usize, route: &str| {
             let headers = [("Steadfast-Route", route)];
-            let sent = cluster.client(node).send(method, target, &headers, b"v");
+            let sent = cluster.client(node).send(method, target, &headers, if method == "PUT" { b"v" } else { b"" });
             sent.expect("an answer")
         };
         let redirected = send(follower, "redirect");

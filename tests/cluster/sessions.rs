@@ -188,7 +188,7 @@ fn registered_key_lasts_as_long_as_its_command_and_watchers_see_why_it_ends() {
     let mut watcher = watch.stderr(Stdio::piped()).spawn().expect("it starts");
     let mut notices = BufReader::new(watcher.stderr.take().expect("it is piped")).lines();
     assert!(notices.next().is_some_and(|line| line.is_ok_and(|line| line.starts_with("watching"))));
-    let mut server = spawn(&cluster, "register web/a here --idempotency-key once", Some("echo up; read line"));
+    let mut server = spawn(&cluster, "register web/a here", Some("echo up; read line"));
     assert_eq!((&*read_line(&mut server), cluster.get(1, "web/a")), ("up", Some(b"here".to_vec())));
     assert_eq!(exit_code(spawn(&cluster, "del web/a", None)), Some(0));
     eventually("it is put back", || cluster.get(1, "web/a").filter(|value| value == b"here"));
