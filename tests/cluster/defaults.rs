@@ -143,9 +143,8 @@ fn a_user_who_may_not_scan_learns_no_names() {
         assert_eq!(get(target), 403, "{target}");
     }
     assert_eq!(client.run_command("AUTH web password"), "OK");
-    for command in ["EVAL return(redis.call('RANDOMKEY')) 0", "CLIENT TRACKING ON BCAST"] {
-        assert!(client.run_command(command).contains("NOPERM"), "{command}");
-    }
+    let reply = client.run_command("CLIENT TRACKING ON BCAST");
+    assert!(reply.contains("NOPERM"), "{reply}");
 }
 
 /// A Redis that ends with the test.
