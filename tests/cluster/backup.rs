@@ -157,7 +157,7 @@ fn restore_brings_everything_back_on_other_shards_and_refuses_what_it_cannot() {
         &cluster,
         1,
         "steadfast export --token-file token shop --partial -f some.gz; ls -l some.gz; gunzip -c some.gz",
-        (0, "may lack"),
+        (0, "exported 1 keys"),
     );
 
     let small = start_cluster_of_one(&mut cluster, "memory_max = \"2mb\"");

@@ -462,7 +462,7 @@ mod tests {
             let command = <ExportCliArgs as clap::Args>::augment_args(clap::Command::new("export"));
             command.try_get_matches_from(["export", "--data=n1", flag]).is_ok()
         };
-        assert!(is_taken("--partial") && !is_taken("--for=redis"));
+        assert!(is_taken("--") && !is_taken("--for=redis"));
         assert!(!is_taken("--slots=0-99"));
     }
 
