@@ -142,6 +142,7 @@ fn check_rights_of_run(session: &RedisSession, rights: &UserRights, words: &[Byt
         }
         (b"KEYS", [pattern]) => check_listing(literal_prefix(pattern)),
         (b"SCAN", _) => KeyspaceCommand::Scan.check_rights(rights, session.db, args),
+        (b"RANDOMKEY", _) => KeyspaceCommand::RandomKey.check_rights(rights, session.db, args),
         (b"CLUSTER", [action, ..]) if is_keyword(action, "COUNTKEYSINSLOT") || is_keyword(action, "GETKEYSINSLOT") => {
             check_listing(b"")
         }

@@ -35,8 +35,7 @@ pub(super) async fn count_keys(it: ConnectionCommandContext<'_>) -> RespHandlerR
 }
 
 pub(super) async fn random_key(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
-    let port = &it.session.port;
-    let key = port.node.keys().random_key(it.session.db, port.deadline()).await;
+    let key = it.session.login.node.keys().random_key(it.session.db, it.session.port.deadline()).await;
     Ok(key.map_err(|error| read_error_reply(&error))?.map_or(RedisReply::Nil, RedisReply::Bytes))
 }
 
