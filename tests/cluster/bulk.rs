@@ -179,8 +179,8 @@ fn a_closed_stdout_pipe_is_not_an_error() {
         let mut command = cli_command(&cluster.nodes[0], words, Path::new("."));
         if words[0] == "completions" {
             // It takes no endpoint.
-            command = std::process::Command::new(command.get_program());
-            command.args(words).stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
+            command = Command::new(command.get_program());
+            command.args(words).stdout(Stdio::piped()).stderr(Stdio::piped());
         }
         let mut child = command.spawn().expect("the program starts");
         drop(child.stdout.take());

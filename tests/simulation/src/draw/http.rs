@@ -238,6 +238,7 @@ impl Draw {
                     "start=k2",
                     "start64=$base64(k2)",
                     "cursor=x",
+                    "skip_ephemeral=false",
                     "consistency=lease",
                 ];
                 request("GET /v1/kv", &format!("{common} limit=1000 {}", self.pick(&options)), "")
