@@ -132,7 +132,7 @@ fn print_completions(shell: clap_complete::Shell) -> anyhow::Result<()> {
 
 fn run_node(flags: config::ServerFlags, verbose: u8, no_color: bool) -> ExitCode {
     let (parent, dev_console_port) = (flags.parent, flags.dev_link);
-    let (config, format) = config::ValidatedConfig::load_own(flags, memory::cgroup_limit_bytes());
+    let (config, format) = config::ValidatedConfig::load_own(flags, memory::host_memory());
     let last_words = telemetry::init(Some(format), verbose, no_color);
     let run = || {
         check_environment(true, true)?;

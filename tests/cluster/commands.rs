@@ -208,12 +208,10 @@ fn status_and_log_warn_of_full_memory_and_an_evicted_import() {
 
 #[test]
 #[ignore = "slow"]
-fn status_and_log_warn_of_differing_or_missing_settings() {
+fn status_and_log_warn_of_differing_settings() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     run_cli_until_ok(&cluster, &["import", "-"], &oversized_csv());
-    let set = combined_output(&run_cli_until_ok(&cluster, &["cluster", "eviction", "lru"], b""));
-    assert!(set.contains("warning: no memory limit is set"), "{set}");
-    wait_for_warning(&cluster, "no memory limit is set on n1, n2, n3");
+    run_cli_until_ok(&cluster, &["cluster", "eviction", "lru"], b"");
 
     restart_with_flags(&mut cluster, 2, &["--memory-max", "2MiB", "--redis-cluster", &free_address().to_string()]);
     wait_for_warning(&cluster, "memory is lower on n3 (memory_max = 2.0MiB)");

@@ -21,8 +21,8 @@ Without a terminal, it runs until SIGTERM or SIGINT.
 
 Without --data, it uses a temporary directory that is deleted on exit. Nodes are child processes,
 with STEADFAST_SEGMENT_BYTES=16MiB for a fast start and STEADFAST_THREADS=1 because they share the
-cores. They inherit your variables, which take precedence, such as STEADFAST_MEMORY_MAX=64MiB or
-STEADFAST_LOG=debug.";
+cores. They also share the default memory limit. They inherit your variables, which take precedence,
+such as STEADFAST_MEMORY_MAX=64MiB or STEADFAST_LOG=debug.";
 
 /// The flags of `steadfast dev`.
 #[derive(Clone, Debug, clap::Args)]

@@ -10,6 +10,7 @@ use std::process::{Command, ExitStatus};
 use steadfast_cli::launch::{RedisAddresses, ServerProcess, is_port_free, node_start_args};
 use steadfast_client::api::dev::DevNodeState;
 use steadfast_server::dev_link::{DevReply, DevRequest, DevSocket};
+use steadfast_server::memory::host_memory;
 
 use crate::certs::DevClusterCertificates;
 
@@ -20,6 +21,10 @@ const DEFAULT_ENV: [(&str, &str); 2] = [
     // The nodes share the cores of one machine, with each other and with their clients.
     ("STEADFAST_THREADS", "1"),
 ];
+
+const MEMORY_LIMIT: &str = "STEADFAST_MEMORY_LIMIT";
+/// The least that a node accepts.
+const MEMORY_LIMIT_MIB_MIN: u64 = 256;
 
 /// Credentials for clients and for peers.
 #[derive(Debug)]
@@ -67,6 +72,16 @@ impl DevNode {
         let endpoint = format!("{scheme}://{http}");
         let process = ServerProcess::new(place.join(format!("n{id}.log")));
         Self { id, endpoint, http, peer, redis, memcached, sentinel, process, command, link: None, exit: None }
+    }
+
+    /// Gives the node its share of the memory, unless the user's environment sets a limit.
+    pub(super) fn share_memory_among(mut self, nodes: u16) -> Self {
+        let is_chosen = [MEMORY_LIMIT, "STEADFAST_MEMORY_MAX"].iter().any(|name| std::env::var_os(name).is_some());
+        if let Some(bytes) = host_memory().default_limit_bytes().filter(|_| !is_chosen) {
+            let mebibytes = (bytes >> 20) / u64::from(nodes);
+            self.command.env(MEMORY_LIMIT, format!("{}MiB", mebibytes.max(MEMORY_LIMIT_MIB_MIN)));
+        }
+        self
     }
 
     /// Links the node to `steadfast dev`, and tells it the port of the proxy through which the web console reaches it.

@@ -99,7 +99,7 @@ pub(super) async fn prepare_unstarted_cluster(
     program: &Path,
     access: &DevCredentials,
 ) -> anyhow::Result<DevCluster> {
-    let make = |id| DevNode::new(id, place.path(), shape.base_port, program, access);
+    let make = |id| DevNode::new(id, place.path(), shape.base_port, program, access).share_memory_among(shape.nodes);
     let mut each: Vec<_> = (1..=shape.nodes).map(make).collect();
     let taken: Vec<_> = each.iter().flat_map(DevNode::describe_port_conflicts).collect();
     if !taken.is_empty() {

@@ -21,6 +21,7 @@ pub use self::settings::ValidatedConfig;
 use self::settings::{ConfigLayer, Sources};
 pub use self::values::ByteSizeSetting;
 use crate::logging::LogFormat;
+use crate::memory::HostMemory;
 
 mod check;
 mod derived;
@@ -36,18 +37,18 @@ mod values;
 impl ValidatedConfig {
     /// Puts the settings together and checks them.
     ///
-    /// `environment` holds the process's variables, `container_bytes` its cgroup memory limit.
+    /// `environment` holds the process's variables.
     pub fn load(
         flags: ServerFlags,
         environment: impl Iterator<Item = (OsString, OsString)>,
-        container_bytes: Option<u64>,
+        host: HostMemory,
     ) -> Result<Self, ConfigError> {
-        Sources { layer: flags.merge(environment)?, container_bytes }.validate()
+        Sources::new(flags.merge(environment)?, host).validate()
     }
 
     /// Loads the settings of this process. Also returns the format of its log, which an error is to be written in too.
-    pub fn load_own(flags: ServerFlags, container_bytes: Option<u64>) -> (Result<Self, ConfigError>, LogFormat) {
-        let sources = flags.merge(std::env::vars_os()).map(|layer| Sources { layer, container_bytes });
+    pub fn load_own(flags: ServerFlags, host: HostMemory) -> (Result<Self, ConfigError>, LogFormat) {
+        let sources = flags.merge(std::env::vars_os()).map(|layer| Sources::new(layer, host));
         let format = sources.as_ref().ok().and_then(|it| it.log_format().ok());
         (sources.and_then(|it| it.validate()), format.unwrap_or_default())
     }
@@ -58,7 +59,7 @@ impl ValidatedConfig {
 pub fn configured_memory_max(file: Option<PathBuf>, container_bytes: Option<u64>) -> Result<Option<u64>, ConfigError> {
     let layer = ServerFlags { config: file, ..ServerFlags::default() }.merge(std::env::vars_os())?;
     let container_bytes = container_bytes.filter(|_| layer.memory_limit.is_some());
-    Sources { layer, container_bytes }.memory_max()
+    Sources { layer, host: HostMemory { container_bytes, machine_bytes: None } }.memory_max()
 }
 
 impl ServerFlags {
@@ -92,12 +93,12 @@ mod tests {
 
     /// Loads settings from a file's text, variables and flags, where memory has no limit.
     fn load_config(file: &str, environment: &[(&str, &str)], flags: &[&str]) -> Result<ValidatedConfig, String> {
-        load_in_container(None, file, environment, flags)
+        load_on_host(HostMemory::default(), file, environment, flags)
     }
 
-    /// The same, with a cgroup memory limit.
-    fn load_in_container(
-        container_bytes: Option<u64>,
+    /// The same, with the memory of a host.
+    fn load_on_host(
+        host: HostMemory,
         file: &str,
         environment: &[(&str, &str)],
         flags: &[&str],
@@ -109,7 +110,7 @@ mod tests {
         let arguments = config.iter().chain(flags).copied();
         let start = Start::try_parse_from(arguments).map_err(|error| error.to_string())?;
         let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
-        ValidatedConfig::load(start.flags, environment, container_bytes).map_err(|error| error.to_string())
+        ValidatedConfig::load(start.flags, environment, host).map_err(|error| error.to_string())
     }
 
     /// Loads settings from flags, and a data directory.
@@ -228,7 +229,7 @@ mod tests {
     #[test]
     fn config_file_named_by_the_environment_must_exist() {
         let environment = [("STEADFAST_CONFIG".into(), "/no/such/steadfast.toml".into())];
-        let loaded = ValidatedConfig::load(ServerFlags::default(), environment.into_iter(), None);
+        let loaded = ValidatedConfig::load(ServerFlags::default(), environment.into_iter(), HostMemory::default());
         let error = loaded.expect_err("no file");
         assert!(error.to_string().contains("/no/such/steadfast.toml"), "{error}");
     }
@@ -276,7 +277,8 @@ mod tests {
     #[test]
     fn container_limit_is_split_between_data_log_and_overhead() {
         let bounds = |limit: u64, file: &str| {
-            let config = load_in_container(Some(limit << 20), &format!("data = \"d\"\n{file}"), &[], &[]);
+            let host = HostMemory { container_bytes: Some(limit << 20), machine_bytes: Some(64 << 30) };
+            let config = load_on_host(host, &format!("data = \"d\"\n{file}"), &[], &[]);
             let settings = config.expect("good settings").tuning();
             let mib = |bytes: u64| bytes >> 20;
             (settings.memory_bytes_max.map(mib), mib(settings.log_memory_bytes_max))
@@ -289,6 +291,24 @@ mod tests {
         assert_eq!(bounds(8, ""), (Some(1), 8));
         assert_eq!(bounds(512, "log_memory_bytes_max = \"256MiB\""), (Some(64), 256));
         assert_eq!(bounds(512, "memory_max = \"1GiB\""), (Some(1024), 64), "who says so knows why");
+    }
+
+    #[test]
+    fn a_node_outside_a_container_takes_its_limit_from_the_machine_unless_its_data_may_exceed_that() {
+        let data = tempfile::tempdir().expect("a temporary directory");
+        let limit_gib = |file: &str| {
+            let host = HostMemory { container_bytes: None, machine_bytes: Some(8 << 30) };
+            let config = load_on_host(host, file, &[], &["--data", data.path().to_str().expect("text")]);
+            config.expect("good settings").memory_limit.map(|bytes| bytes >> 30)
+        };
+        assert_eq!(["", "memory_max = \"7GiB\"", "memory_limit = \"2GiB\""].map(limit_gib), [6, 8, 2].map(Some));
+
+        let snapshot = data.path().join("snapshots/s1/7");
+        std::fs::create_dir_all(&snapshot).expect("a new folder");
+        std::fs::File::create(snapshot.join("db")).and_then(|it| it.set_len(2 << 30)).expect("a sparse file");
+        assert_eq!(["", "memory_limit = \"2GiB\""].map(limit_gib), [None, Some(2)]);
+        steadfast_raft::node::directory::memory_max::note_memory_limits(data.path(), Some(4 << 30), None);
+        assert_eq!(limit_gib(""), Some(6), "a node that has had a limit keeps one");
     }
 
     #[test]

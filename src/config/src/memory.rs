@@ -4,6 +4,21 @@
 //!   | base | clients | log | data: four fifths of the rest | snapshots, the allocator |
 //! ```
 
+/// What the host of a node allows it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HostMemory {
+    /// The memory limit of the process's cgroup.
+    pub container_bytes: Option<u64>,
+    pub machine_bytes: Option<u64>,
+}
+
+impl HostMemory {
+    /// Returns the limit of a node that sets none. It leaves a quarter of a machine to the kernel and other programs.
+    pub fn default_limit_bytes(self) -> Option<u64> {
+        self.container_bytes.or(self.machine_bytes.map(|bytes| bytes / 4 * 3))
+    }
+}
+
 /// Memory set aside for the program, the history for watches, and the buffers of snapshots.
 pub const BASE_BYTES: u64 = 96 << 20;
 /// The limits on connections and their requests add up to 1/N of the memory limit. Half as much is set aside for them,

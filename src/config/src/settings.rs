@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use steadfast_client::api::units::duration_to_ms;
 use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
+use steadfast_raft::node::directory::memory_max::may_have_outgrown;
 use steadfast_sys::net::PeerAddress;
 
 use super::check::{Given, ThreadCount, TokenFile, read_token_file};
@@ -15,7 +16,7 @@ use super::effective::EffectiveValue;
 use super::error::ConfigError;
 use super::values::{ByteSizeSetting, IntegerSetting, Switch, deserialize_list};
 use crate::logging::LogFormat;
-use crate::memory::{default_memory_max, lendable_bytes};
+use crate::memory::{HostMemory, default_memory_max, lendable_bytes};
 
 const MIB: u64 = 1 << 20;
 /// Lowest `request_bytes_max`: what release 0.2 took for a command on many keys.
@@ -39,11 +40,23 @@ pub(super) struct SettingSpec {
 #[derive(Debug)]
 pub(super) struct Sources {
     pub(super) layer: ConfigLayer,
-    /// The memory limit of the process's cgroup.
-    pub(super) container_bytes: Option<u64>,
+    pub(super) host: HostMemory,
 }
 
 impl Sources {
+    /// Takes no limit from the machine if the node has run without one, and its data may exceed it. The node would
+    /// evict keys, or refuse writes, that it has room for.
+    pub(super) fn new(layer: ConfigLayer, host: HostMemory) -> Self {
+        let mut sources = Self { layer, host };
+        if let (Ok(data), Ok(Some(bytes_max))) = (sources.data(), sources.memory_max())
+            && sources.layer.memory_max.is_none()
+            && may_have_outgrown(&data, bytes_max)
+        {
+            sources.host.machine_bytes = None;
+        }
+        sources
+    }
+
     /// A `memory_max` that the operator has chosen is never exceeded.
     fn lendable_bytes(&self) -> Result<u64, ConfigError> {
         let log_bytes = self.log_memory_bytes_max()?;
@@ -366,22 +379,26 @@ settings! {
     }
 
     /// Process memory limit, such as 4GiB, shared by data, log and clients [default: the
-    /// container's limit]
+    /// container's limit, or 3/4 of the machine's memory]
     #[arg(long, value_name = "SIZE")]
     memory_limit: ByteSizeSetting => Option<u64> {
-        unit: "bytes", default: "the container or service limit, which also caps it; else none", example: "4GiB",
+        unit: "bytes", default: "the container or service limit, which also caps it; else 3/4 of the machine's memory",
+        example: "4GiB",
         meaning: "process memory limit, [shared](operate/memory.md) by data, log and clients; at least 256MiB",
         check: |set, all| {
             let own = set.if_set().map(|it| it.at_least(256 * MIB, "256MiB; memory_max limits only the data").get());
-            Ok(own.transpose()?.into_iter().chain(all.container_bytes).min())
+            // Whoever sets only `memory_max` has planned with the whole machine.
+            let machine_bytes = all.host.machine_bytes.filter(|_| all.layer.memory_max.is_some());
+            let chosen = own.transpose()?.or(all.host.container_bytes).or(machine_bytes);
+            Ok(chosen.or(all.host.default_limit_bytes()).into_iter().chain(all.host.container_bytes).min())
         },
     }
 
     /// Data size limit, such as 512MiB, at which writes are refused or keys evicted [default:
-    /// derived from --memory-limit, or none]
+    /// derived from --memory-limit]
     #[arg(long, value_name = "SIZE")]
     memory_max: ByteSizeSetting => Option<u64> {
-        unit: "bytes", default: "derived from `memory_limit`; else none", example: "1GiB",
+        unit: "bytes", default: "derived from `memory_limit`", example: "1GiB",
         meaning: "data size limit for all shards on this node; at the limit, writes that grow the data are refused or \
                   [keys are evicted](operate/memory.md#eviction); a cache borrows more only if it is unset; at least 1MiB",
         check: |set, all| {

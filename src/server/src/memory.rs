@@ -1,6 +1,7 @@
 //! The budgets of a node's clients, and the watch over the memory of its process.
 //!
-//! The default limit comes from the cgroups of the process: its container's or its service's.
+//! The default limit comes from the cgroups of the process: its container's or its service's. Without one, it comes
+//! from the machine.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,7 @@ use steadfast_client::api::units::format_size;
 use steadfast_codec::limits;
 use steadfast_codec::limits::OVERSHOOT_DIVISOR;
 use steadfast_config::memory::{
-    BASE_BYTES, CLIENTS_BYTES_MAX, available_data_bytes, bytes_for_clients, client_budget_bytes,
+    BASE_BYTES, CLIENTS_BYTES_MAX, HostMemory, available_data_bytes, bytes_for_clients, client_budget_bytes,
 };
 use steadfast_raft::node::NodeTuning;
 use steadfast_service::Node;
@@ -22,7 +23,7 @@ use steadfast_sys::memory::ProcessMemory;
 use tokio::sync::Semaphore;
 
 use crate::allocator;
-use crate::sys::resident_bytes;
+use crate::sys::{machine_memory_bytes, resident_bytes};
 
 /// The memory of an idle connection with TLS.
 const CONNECTION_BYTES: u64 = 12 << 10;
@@ -287,8 +288,12 @@ pub(crate) async fn warn_if_data_exceeds_its_limit(node: &Node) {
 /// A cgroup limit of at least this size means unlimited: cgroup v1 has no other way to say so.
 const UNLIMITED_FROM_BYTES: u64 = 1 << 60;
 
+pub fn host_memory() -> HostMemory {
+    HostMemory { container_bytes: cgroup_limit_bytes(), machine_bytes: machine_memory_bytes() }
+}
+
 /// Returns the lowest cgroup memory limit, if any.
-pub fn cgroup_limit_bytes() -> Option<u64> {
+pub(crate) fn cgroup_limit_bytes() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     lowest_cgroup_limit(&groups, Path::new("/sys/fs/cgroup"))
 }

@@ -58,6 +58,11 @@ pub fn run(config: ValidatedConfig, dev_console_port: Option<u16>) -> anyhow::Re
         if let Some(warning) = memory::explain_overcommit(limit_bytes, &config.tuning()) {
             tracing::warn!("{warning}");
         }
+    } else if sys::machine_memory_bytes().is_some() {
+        tracing::warn!(
+            "this node has no memory limit, because it has run without one and its data may exceed the default; it \
+             evicts nothing, and can run out of memory: set memory_limit, and restart it"
+        );
     }
     let tls = config.tls().map(TlsContext::load).transpose()?;
     let files = raise_file_limit();

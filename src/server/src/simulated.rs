@@ -4,6 +4,7 @@ use std::io::{self};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use steadfast_config::memory::HostMemory;
 use steadfast_config::{ServerFlags, ValidatedConfig};
 use steadfast_raft::node::{Formation, NodeTuning};
 use steadfast_service::Node;
@@ -47,7 +48,10 @@ impl SimulatedSettings {
             variable("advertise_redis", &format!("{host}:{REDIS_PORT}")),
         ];
         let variables = own.into_iter().chain(settings.map(|(name, value)| variable(name, value)));
-        Ok(Self { host: host.to_owned(), config: ValidatedConfig::load(ServerFlags::default(), variables, None)? })
+        Ok(Self {
+            host: host.to_owned(),
+            config: ValidatedConfig::load(ServerFlags::default(), variables, HostMemory::default())?,
+        })
     }
 
     /// Returns the names of all settings that there are.
