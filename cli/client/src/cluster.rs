@@ -129,8 +129,22 @@ impl Client {
 
     /// Like [`Self::snapshot`], and passes `show` what the node says of a snapshot that takes over 30 s.
     pub async fn snapshot_with_progress(&self, shard: u32, show: impl Fn(&str)) -> Result<SnapshotAnswer, ClientError> {
+        self.snapshot_with_query(shard, "", show).await
+    }
+
+    /// Does the same, and has that node remove deleted values from its files. The node must run 0.7 or later.
+    pub async fn snapshot_and_erase(&self, shard: u32, show: impl Fn(&str)) -> Result<SnapshotAnswer, ClientError> {
+        self.snapshot_with_query(shard, "?erase=true", show).await
+    }
+
+    async fn snapshot_with_query(
+        &self,
+        shard: u32,
+        query: &str,
+        show: impl Fn(&str),
+    ) -> Result<SnapshotAnswer, ClientError> {
         let target = format!("/v1/shards/{shard}/snapshot");
-        let call = ApiRequest::new(Method::POST, target.clone()).with_default_timeout(SNAPSHOT_TIMEOUT);
+        let call = ApiRequest::new(Method::POST, format!("{target}{query}")).with_default_timeout(SNAPSHOT_TIMEOUT);
         let mut outcome = self.send(call).await.and_then(|response| response.parse_json(true));
         while let Err(ClientError::Problem { endpoint, problem, .. }) = &outcome
             && code::SNAPSHOT_PENDING.contains(&problem.code.as_str())

@@ -10,6 +10,7 @@ use super::change::AwaitedChangeFlags;
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
 use crate::output::CliCommandResult;
+use steadfast_client::api::problem::code;
 
 pub(super) const HELP: &str = "\
 Inspects, splits and merges shards, transfers leadership, and takes snapshots.
@@ -65,13 +66,14 @@ Replicas first move until both shards are on the same nodes. Then both end, and 
 new ID. With `steadfast cluster shards auto`, the cluster does this by itself.";
 
 const SNAPSHOT_HELP: &str = "\
-Snapshots a shard now, so that its log can be compacted.
+Snapshots a shard at one node, and erases deleted and overwritten values from that node's files.
 
 Examples:
   steadfast shard snapshot 1
   steadfast shard snapshot 1 --endpoint http://127.0.0.1:7302     that node's replica
 
-Nodes also snapshot automatically as their log grows. Returns once the snapshot is durable.";
+The node's shards share a log, so all of them take snapshots. Returns once that log is erased. Nodes
+also do this once a day, and snapshot as their log grows.";
 
 const TRANSFER_LEADER_HELP: &str = "\
 Transfers a shard's leadership to a node.
@@ -120,7 +122,7 @@ pub enum ShardSubcommand {
         #[arg(long, value_name = "NODE", value_parser = parse_node_id)]
         to: u32,
     },
-    /// Snapshot a shard now, so that its log can be compacted
+    /// Snapshot a shard, and erase deleted values from the node's files
     #[command(long_about = SNAPSHOT_HELP)]
     Snapshot(ShardIdCliArg),
 }
@@ -153,7 +155,12 @@ impl ShardSubcommand {
             }
             Self::Snapshot(shard) => {
                 let line = if quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
-                let taken = client.snapshot_with_progress(shard.id, |it| line.set_message(it.to_owned())).await;
+                let show = |progress: &str| line.set_message(progress.to_owned());
+                let mut taken = client.snapshot_and_erase(shard.id, show).await;
+                // A node of the previous release cannot erase.
+                if taken.as_ref().is_err_and(|error| error.has_code(code::BAD_PARAMETER)) {
+                    taken = client.snapshot_with_progress(shard.id, show).await;
+                }
                 line.finish_and_clear();
                 CliCommandResult::Snapshotted(taken?)
             }

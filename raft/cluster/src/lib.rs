@@ -9,6 +9,7 @@
 //! | [`bootstrap`] | creating a cluster |
 
 pub mod bootstrap;
+mod erasure;
 pub mod membership;
 pub mod placement;
 pub(crate) mod scrub;

@@ -18,7 +18,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join};
+use futures_util::future::{BoxFuture, join, join3};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use steadfast_codec::types::{ClusterId, GroupId, ShardId};
@@ -32,6 +32,7 @@ use steadfast_state::entry::meta::ShardRecord;
 use steadfast_sys::runtime;
 use tokio::time::Instant;
 
+use super::erasure::erase_log_daily;
 use super::scrub::Scrubber;
 use super::status::StatusMonitor;
 
@@ -136,7 +137,8 @@ impl LocalMembershipReconciler {
         meta.spawn(controller::run_membership_controller(Arc::clone(self), meta.clone()));
         let (membership, shard) = (Arc::clone(self), meta.clone());
         meta.spawn(async move {
-            join(membership.scrubber.run(), membership.scrubber.close_when_diverged(&shard)).await;
+            let (scrubber, erasing) = (&membership.scrubber, erase_log_daily(&membership.ctx, &membership.monitor));
+            join3(scrubber.run(), scrubber.close_when_diverged(&shard), erasing).await;
         });
     }
 

@@ -130,6 +130,18 @@ impl Wal {
         Box::pin(async move { self.shared.queue.send(WalWriterRequest::RetireSegments).await.or(Err(WalClosedError)) })
     }
 
+    /// Has snapshots replace all segments that are on disk now, and their bytes removed from the log's files.
+    pub fn begin_erasure(&self) {
+        self.shared.gauges.erasures_requested.fetch_add(1, Ordering::SeqCst);
+        self.refresh_free_space();
+    }
+
+    /// Whether an erasure has yet to end. An idle writer takes its next step when it measures free space.
+    pub fn is_erasing(&self) -> bool {
+        let gauges = &self.shared.gauges;
+        gauges.erasures_served.load(Ordering::SeqCst) < gauges.erasures_requested.load(Ordering::SeqCst)
+    }
+
     /// Returns whether the disk has no space for the largest entry.
     pub fn is_disk_full(&self) -> bool {
         self.stats().disk_room_bytes == 0

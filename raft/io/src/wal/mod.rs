@@ -54,6 +54,7 @@ mod archive;
 mod batch;
 mod collector;
 mod disk_waits;
+mod erasure;
 mod group;
 mod group_cache;
 mod index;

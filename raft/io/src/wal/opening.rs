@@ -168,6 +168,7 @@ fn new_tail(
         buffer: WalBatchBuffer::default(),
         has_unwritten_batch: false,
         retired_through: None,
+        erasure: None,
         collector: EntryCollector::default(),
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct SegmentFilePool {
     create_failed_at: Option<Instant>,
     /// The next file gets a name with this number, or a later one.
     name_next: u64,
+    /// Whether no file may be reused with the bytes that it has.
+    is_erasing: bool,
 }
 
 impl SegmentFilePool {
@@ -70,7 +72,26 @@ impl SegmentFilePool {
             measured_at: None,
             create_failed_at: None,
             name_next: 1,
+            is_erasing: false,
         }
+    }
+
+    /// Erases the spare files, and all that are retired from now on.
+    pub(super) fn begin_erasing(&mut self) -> io::Result<()> {
+        self.is_erasing = true;
+        std::mem::take(&mut self.free).into_iter().try_for_each(|file| self.recycle_or_delete(file))
+    }
+
+    /// Stops erasing if no file of the pool has old bytes, even after a power cut. Returns whether it has.
+    pub(super) fn try_end_erasing(&mut self) -> io::Result<bool> {
+        if self.retired.is_empty() && self.filling.is_none() {
+            match self.disk.sync_dir(&self.directory) {
+                Ok(()) => self.is_erasing = false,
+                Err(error) if is_disk_full_or_out_of_fds(&error) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(!self.is_erasing)
     }
 
     /// Returns how many segments could be begun without making a file.
@@ -139,11 +160,16 @@ impl SegmentFilePool {
 
     /// Keeps a durable file for reuse, or deletes it. If a power cut brings it back, it is just another spare file.
     pub(super) fn recycle_or_delete(&mut self, file: SegmentFile) -> io::Result<()> {
-        if file.bytes == self.segment_bytes && self.free.len() < self.free_max {
+        let fits = file.bytes == self.segment_bytes;
+        if fits && !self.is_erasing && self.free.len() < self.free_max {
             self.free.push(file);
-            return Ok(());
+        } else if fits && self.free.is_empty() && self.filling.is_none() {
+            // The reserve is overwritten in place, since others could take the space of a deleted file.
+            self.filling = Some(PreallocatingFile { path: file.path, file: file.file, filled: 0 });
+        } else {
+            self.delete_file(&file.path)?;
         }
-        self.delete_file(&file.path)
+        Ok(())
     }
 
     /// Deletes an unneeded file. If that fails for now, the next start finds it.
@@ -158,11 +184,12 @@ impl SegmentFilePool {
     /// do. A full disk is no error here: it shows in [`SegmentFilePool::creatable_count`], and entries are refused.
     pub(super) fn preallocate_step(&mut self) -> io::Result<bool> {
         self.recycle_unreferenced_retired()?;
-        if !self.free.is_empty() || self.filling.is_none() && self.creatable_count()? == 0 {
+        let has_reserve = !self.free.is_empty() && !(self.is_erasing && self.filling.is_some());
+        if has_reserve || self.filling.is_none() && self.creatable_count()? == 0 {
             return Ok(false);
         }
         match self.zero_fill_or_discard_if_full() {
-            Ok(()) => Ok(self.free.is_empty()),
+            Ok(()) => Ok(self.filling.is_some()),
             Err(error) if is_disk_full_or_out_of_fds(&error) => Ok(false),
             Err(error) => Err(error),
         }

@@ -169,6 +169,9 @@ pub(super) struct WalSharedCounters {
     reserved_bytes: AtomicU64,
     synced: AtomicU64,
     pub(super) is_refresh_pending: AtomicBool,
+    /// How many [erasures](super::erasure) were requested, and how many of those requests have been served.
+    pub(super) erasures_requested: AtomicU64,
+    pub(super) erasures_served: AtomicU64,
 }
 
 impl WalSharedCounters {
@@ -202,6 +205,8 @@ impl WalSharedCounters {
             reserved_bytes: 0.into(),
             synced: 0.into(),
             is_refresh_pending: false.into(),
+            erasures_requested: 0.into(),
+            erasures_served: 0.into(),
         }
     }
 
@@ -323,7 +328,7 @@ pub struct GroupsDueForSnapshot {
     pub due: Vec<GroupId>,
     /// The groups that keep the oldest segment from being freed, while the log has too many or that segment is retired.
     pub pinning: Vec<GroupId>,
-    /// The log is well past where it asks for snapshots, or may be damaged.
+    /// The log is well past where it asks for snapshots, or has retired segments.
     pub is_urgent: bool,
 }
 

@@ -14,6 +14,7 @@ use super::WalConfig;
 use super::archive::WalContents;
 use super::batch::{HEAD_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader};
 use super::collector::{EntryCollector, KeptEntries};
+use super::erasure::Erasure;
 use super::group_cache::lock_or_panic;
 use super::index::WalPosition;
 use super::record::{STATE_BYTES_MAX, WalRecord};
@@ -49,8 +50,9 @@ pub(super) struct WalSegmentAppender {
     pub(super) buffer: WalBatchBuffer,
     /// Whether the buffered batch is sealed but unwritten, for lack of space.
     pub(super) has_unwritten_batch: bool,
-    /// Segments up to this id may be damaged, so they are freed as soon as snapshots allow.
+    /// Segments up to this id may be damaged, or are to be erased, so they are freed as soon as snapshots allow.
     pub(super) retired_through: Option<SegmentId>,
+    pub(super) erasure: Option<Erasure>,
     pub(super) collector: EntryCollector,
 }
 
@@ -70,11 +72,12 @@ impl WalSegmentAppender {
     /// not yet in a batch.
     pub(super) fn write_batch(&mut self, records: &mut Vec<WalRecord>) -> io::Result<()> {
         self.write_sealed_batch()?;
+        let is_retired = Some(self.segment) <= self.retired_through;
         if records.is_empty() {
-            return Ok(());
+            return if is_retired { self.rotate_segment() } else { Ok(()) };
         }
         let bytes = HEADER_BYTES + records.iter().map(WalRecord::encoded_bytes_max).sum::<usize>();
-        if !self.fits_in_segment(bytes) || Some(self.segment) <= self.retired_through {
+        if !self.fits_in_segment(bytes) || is_retired {
             self.rotate_segment()?;
             self.rewrite_oldest_segment_entries()?;
         }
@@ -122,7 +125,7 @@ impl WalSegmentAppender {
         let used = archive.live.len();
         drop(archive);
         if self.retired_through.take_if(|last| *last < first).is_some() {
-            tracing::info!("the damaged part of the log is gone");
+            tracing::info!("snapshots have replaced the retired part of the log");
         }
         self.segments.retire_segments(unneeded, used)
     }

@@ -370,6 +370,7 @@ impl WalWriter {
 
     /// Publishes the free space, and the groups that should snapshot.
     fn publish_space_and_snapshot_due(&mut self) -> io::Result<()> {
+        self.tail.advance_erasure()?;
         let pressure = self.tail.update_gauges_get_snapshot_due()?;
         self.snapshot_demand.send_if_modified(|before| {
             let differs = *before != pressure;

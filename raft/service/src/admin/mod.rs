@@ -1,5 +1,7 @@
 //! What operators ask of a [`Node`]: bootstrap, membership changes, leader transfers and snapshots.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 use steadfast_cluster::membership::changes::{
     MembershipChangeError, MembershipChangeRequest, to_membership_change_error,
@@ -15,7 +17,7 @@ use steadfast_raft::node::leaders::transfer::LeaderTransferError;
 use steadfast_raft::node::replicas::snapshot::SnapshotRequestError;
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest};
 use steadfast_state::entry::meta::MetaCommand;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Node, NodeInner};
 
@@ -27,6 +29,8 @@ mod joins;
 mod load;
 pub mod restore;
 mod succession;
+
+const ERASURE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a membership change is planned, at most, while the cluster map keeps changing under it.
 const REPLAN_ATTEMPTS_MAX: usize = 8;
@@ -215,6 +219,28 @@ impl<'a> AdminHandle<'a> {
                 _ if asked.has_begun() => SnapshotRequestError::StillRunning { shard, progress },
                 _ => SnapshotRequestError::StillQueued { shard },
             })
+        })
+    }
+
+    /// Begins to remove from this node's files what has been deleted or overwritten. All its replicas take snapshots.
+    pub fn begin_erasure(self) {
+        self.inner.ctx.directory.wal().begin_erasure();
+    }
+
+    /// Waits until no erasure runs. `shard` is that of the snapshot which it belongs to.
+    pub fn await_erasure(self, shard: ShardId, deadline: Instant) -> BoxFuture<'a, Result<(), SnapshotRequestError>> {
+        Box::pin(async move {
+            let wal = self.inner.ctx.directory.wal();
+            while wal.is_erasing() {
+                if deadline <= Instant::now() {
+                    let progress = "the node is erasing its log, which takes free disk space, and a leader and a \
+                                    snapshot of each shard";
+                    return Err(SnapshotRequestError::StillRunning { shard, progress: Some(progress.to_owned()) });
+                }
+                wal.refresh_free_space();
+                sleep(ERASURE_POLL_INTERVAL).await;
+            }
+            Ok(())
         })
     }
 

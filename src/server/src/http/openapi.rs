@@ -376,6 +376,12 @@ fn openapi_list_and_bulk_params() -> Value {
             "name": "by", "in": "query", "description": "What the keys are ranked by.",
             "schema": { "type": "string", "enum": ["bytes", "uses"], "default": "bytes" },
         },
+        "erase": {
+            "name": "erase", "in": "query",
+            "description": "Whether to remove deleted and overwritten values from the node's files too. All its shards \
+                            then take snapshots.",
+            "schema": { "type": "boolean" },
+        },
         "skip_ephemeral": {
             "name": "skip_ephemeral", "in": "query", "description": "Whether to leave out ephemeral keys.",
             "schema": { "type": "boolean" },

@@ -556,7 +556,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
         .error_statuses(&[400, 403, 404, 408, 409, 413, 415, 503, 504]),
     declare_route("POST", "/v1/shards/{id}/snapshot", "snapshot", call!(shards::take_snapshot))
         .summary("Snapshots the local replica.")
-        .parameters(&["shard", "timeout"])
+        .parameters(&["shard", "erase", "timeout"])
         .responses(&[ok_json_response::<SnapshotAnswer>("The snapshot is durable.")])
         .error_statuses(&[400, 403, 404, 408, 413, 503, 504]),
     declare_route("GET", "/v1/shards/{id}/snapshot", "awaitSnapshot", call!(shards::await_snapshot))

@@ -305,7 +305,7 @@ impl Draw {
         }
         if self.has("transfers", 20) {
             choices.push(format!("POST /v1/shards/{shard}/transfer-leader {}", json!({"to": node})));
-            choices.push(format!("POST /v1/shards/{shard}/snapshot"));
+            choices.push(format!("POST /v1/shards/{shard}/snapshot{}", self.pick(&["", "?erase=true"])));
         }
         if self.has("administration", 15) {
             choices.extend([self.administration(), self.administration()]);

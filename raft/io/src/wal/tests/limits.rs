@@ -34,6 +34,48 @@ fn wal_segment_files_are_reused() {
 }
 
 #[test]
+fn an_erasure_leaves_no_purged_entry_in_any_file() {
+    for written in [1, 30, 100] {
+        simulate(written, async move {
+            let disk = SimDisk::new(written);
+            let node = start_wal(&disk, 1, SMALL).expect("it opens");
+            let has_secret = || {
+                segment_files(&disk).iter().any(|path| {
+                    let mut bytes = vec![0; usize::try_from(SMALL.segment_bytes).expect("it is small")];
+                    disk.open(path).and_then(|file| file.read_at(&mut bytes, 0)).expect("it is there");
+                    bytes.windows(6).any(|it| it == b"secret")
+                })
+            };
+            let log = node.group_log(1);
+            for index in 0..written {
+                append_durably(&log, vec![text_entry(1, 2 * index, &"secret".repeat(400))]).await;
+                append_and_purge(&node, 1, 2 * index + 1, 10).await;
+            }
+            append_durably(&log, vec![text_entry(1, 2 * written, "secret")]).await;
+            let wait = async || {
+                for _ in 0..10 {
+                    node.wal.refresh_free_space();
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            };
+            node.wal.begin_erasure();
+            wait().await;
+            assert!(node.wal.is_erasing() && has_secret(), "no snapshot covers the last entry");
+            assert_eq!(node.wal.watch_snapshot_demand().borrow().pinning, [group_id(1)]);
+
+            append_and_purge(&node, 1, 2 * written + 1, 10).await;
+            append_durably(&log, vec![text_entry(1, 2 * written + 2, "later")]).await;
+            wait().await;
+            assert!(!node.wal.is_erasing());
+            disk.power_cut();
+            assert!(!has_secret());
+            let again = start_wal(&disk, 2, SMALL).expect("it opens");
+            assert_eq!(again.group_log(1).state().last, Some(log_position(1, 2 * written + 2)));
+        });
+    }
+}
+
+#[test]
 fn a_busy_log_fills_its_next_segment_twice_as_fast_as_it_writes() {
     simulate(31, async {
         let part_bytes = limits::SEGMENT_FILL_BYTES as u64;

@@ -59,13 +59,23 @@ pub(in crate::http) async fn take_snapshot(
     let (head, _) = request.into_parts();
     auth::check_origin(&head.headers)?;
     let shard = shard_id_from_path(head.uri.path())?;
-    let query = QueryParams::parse(&head.uri, &[QueryParam::Timeout])?;
+    let query = QueryParams::parse(&head.uri, &[QueryParam::Erase, QueryParam::Timeout])?;
     let deadline = started + query.timeout(SNAPSHOT_TIMEOUT_DEFAULT)?;
-    let covered = node.admin().take_snapshot(shard, deadline).await.map_err(|error| snapshot_problem(&error))?;
+    let erases = query.parse_bool_param(QueryParam::Erase)?;
+    let taken = node.admin().take_snapshot(shard, deadline).await;
+    let goes_on = matches!(
+        taken,
+        Ok(_) | Err(SnapshotRequestError::StillQueued { .. } | SnapshotRequestError::StillRunning { .. })
+    );
+    if erases && goes_on {
+        node.admin().begin_erasure();
+        node.admin().await_erasure(shard, deadline).await.map_err(|error| snapshot_problem(&error))?;
+    }
+    let covered = taken.map_err(|error| snapshot_problem(&error))?;
     snapshot_response(app, shard, covered.index)
 }
 
-/// Waits for the snapshot that was last requested of this node's replica.
+/// Waits for the snapshot that was last requested of this node's replica, and for any erasure.
 pub(in crate::http) async fn await_snapshot(
     app: &HttpSharedState,
     _: &HttpConnectionContext,
@@ -73,8 +83,10 @@ pub(in crate::http) async fn await_snapshot(
 ) -> HttpHandlerResult {
     let shard = shard_id_from_path(request.uri().path())?;
     let timeout = QueryParams::parse(request.uri(), &[QueryParam::Timeout])?.timeout(SNAPSHOT_POLL_TIMEOUT_DEFAULT)?;
-    let covered = app.node.admin().await_snapshot(shard, Instant::now() + timeout).await;
-    snapshot_response(app, shard, covered.map_err(|error| snapshot_problem(&error))?.index)
+    let (admin, deadline) = (app.node.admin(), Instant::now() + timeout);
+    let covered = admin.await_snapshot(shard, deadline).await.map_err(|error| snapshot_problem(&error))?;
+    admin.await_erasure(shard, deadline).await.map_err(|error| snapshot_problem(&error))?;
+    snapshot_response(app, shard, covered.index)
 }
 
 fn snapshot_response(app: &HttpSharedState, shard: ShardId, index: u64) -> HttpHandlerResult {
