@@ -78,7 +78,7 @@ metadata:
   name: steadfast
   labels: {"app":"steadfast","app.kubernetes.io/instance":"steadfast","app.kubernetes.io/name":"steadfast"}
   annotations:
-    checksum/pod-template: "abdff5ca3f22917f50b39a09d05dab4297537513480ee7a0e6d48208237bb892"
+    checksum/pod-template: "7ac0a3d7684b2f07cd50209cab688eb1cd1a2c105946e104cd13a23c3cdab7fa"
 spec:
   serviceName: steadfast-nodes
   replicas: 3

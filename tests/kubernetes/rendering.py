@@ -21,12 +21,13 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/steadfast"
 RELEASE_COMMITS = {"0.4.0": "c132a9d8", "0.5.0": "f72ae504", "0.6.0": "f6776322"}
 OPTIONS_OF_0_4: dict[str, Any] = {
-    "zones": True, "monitoring": {"enabled": True}, "tls": {"certManager": {"issuerRef": {"name": "ca"}}},
+    "zones": True, "monitoring": {"enabled": True, "tokenSecret": "scraper"}, "tls": {"certManager": {"issuerRef": {"name": "ca"}}},
     "backup": {"to": "s3://a/b", "publicKey": "age1abc"}, "podLabels": {"app.kubernetes.io/name": "mine"},
     "settings": {"log": "debug", "memory_max": 536870912, "correctness_probe": False},
 }
 ALL_OBJECTS = OPTIONS_OF_0_4 | {
     "serviceAccount": {"create": True}, "networkPolicy": {"enabled": True}, "evictionPolicy": "lru", "stream": {"to": "s3://a/c"},
+    "monitoring": {"enabled": True},
 }
 
 
@@ -174,6 +175,17 @@ class Checks:
         jobs = {name: it for name, it in objects.items() if it["kind"] == "Job"}
         assert [it["resources"] for it in containers(jobs)] == [resources] * 3
         assert [it["metadata"]["annotations"] for it in pods(jobs).values()] == [annotations] * 2
+
+    def login_of_prometheus(self) -> None:
+        objects = render(monitoring={"enabled": True}, token={"existingSecret": "cluster-token"})
+        [endpoint] = objects["ServiceMonitor/shop"]["spec"]["endpoints"]
+        assert endpoint == {"port": "http", "basicAuth": {key: {"name": "shop-metrics-login", "key": key} for key in ("username", "password")}}
+        assert {"Secret/shop-metrics-login", "Job/shop-metrics"} <= objects.keys()
+        for monitoring in {"enabled": False}, {"enabled": True, "tokenSecret": "scraper"}:
+            objects = render(monitoring=monitoring)
+            assert not any("metrics" in name for name in objects)
+        [endpoint] = objects["ServiceMonitor/shop"]["spec"]["endpoints"]
+        assert endpoint == {"port": "http", "authorization": {"credentials": {"name": "scraper", "key": "token"}}}
 
     def checksum_follows_the_pods(self) -> None:
         def checksum(**values: Any) -> str:

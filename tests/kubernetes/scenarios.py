@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import http.client
 import itertools
 import json
 import random
@@ -148,6 +149,15 @@ class Deployment:
         await_condition("the pods to go", lambda: not self.plane.call("GET", f"{API}/pods")["items"])
         self.token = ""
 
+    def define_kind(self, group: str, kind: str) -> None:
+        """Has the server store objects of an operator's kind, with any fields."""
+        plural, schema = f"{kind.lower()}s", {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        spec = {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural},
+                "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}]}
+        self.run("kubectl apply -f -", json.dumps({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+                                                   "metadata": {"name": f"{plural}.{group}"}, "spec": spec}))
+        self.run(f"kubectl wait crd/{plural}.{group} --for=condition=Established")
+
     def create_token(self) -> None:
         self.run(f"kubectl create secret generic steadfast --from-literal=token={random.randbytes(24).hex()}")
 
@@ -173,7 +183,7 @@ def chart(it: Deployment) -> None:
     documents = it.run(f"helm template cache {CHART} {everything}").split("\n---\n")
     assert any('steadfast_shard_leads{job="cache",namespace="default"}' in text for text in documents) and any('"536870912"' in text for text in documents)
     pods = [text for text in documents if "containers:" in text]
-    assert len(pods) == 5 and not any("runAsUser" in text for text in pods)
+    assert len(pods) == 6 and not any("runAsUser" in text for text in pods)
     assert all(sum(part in text for text in pods) == 1 for part in ('"logs"', '"/audit"', '"configMap"', '"/ca"'))
     # The server does not know the kinds of cert-manager and the Prometheus operator.
     built_in = [text for text in documents if "cert-manager.io/v1" not in text and "monitoring.coreos.com/v1" not in text]
@@ -214,6 +224,48 @@ def missing_pods(it: Deployment) -> None:
     (it.plane.folder / "rules.json").write_text(json.dumps(rules))
     (it.plane.folder / "cases.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": cases}))
     it.run("promtool test rules cases.json")
+
+
+def login_of_prometheus(it: Deployment) -> None:
+    """The login that the ServiceMonitor names reads each node's metrics and no key, whatever Helm has done last."""
+    def check_login() -> str:
+        it.await_cluster("monitored", 1)
+        [endpoint] = it.plane.call("GET", "/apis/monitoring.coreos.com/v1/namespaces/default/servicemonitors/steadfast")["spec"]["endpoints"]
+        assert "authorization" not in endpoint
+        parts = [endpoint["basicAuth"][part] for part in ("username", "password")]
+        login = b":".join(base64.b64decode(it.plane.call("GET", f"{API}/secrets/{part['name']}")["data"][part["key"]]) for part in parts)
+        header = f"Basic {base64.b64encode(login).decode()}"
+        assert statuses(header) == [200, 403, 403, 403], statuses(header)
+        return header
+
+    def statuses(header: str) -> list[int]:
+        found = []
+        for method, path in ("GET", "/metrics"), ("GET", "/v1/kv/key"), ("DELETE", "/v1/kv/key"), ("GET", "/v1/kv"):
+            with contextlib.closing(http.client.HTTPConnection(it.kubelet.nodes()["steadfast-0"].http, timeout=10)) as connection:
+                connection.request(method, path, headers={"Authorization": header})
+                found.append(connection.getresponse().status)
+        return found
+
+    for kind in "ServiceMonitor", "PrometheusRule":
+        it.define_kind("monitoring.coreos.com", kind)
+    it.helm("replicas=1 monitoring.enabled=true")
+    first = check_login()
+    for command in f"helm upgrade steadfast {CHART} --reuse-values", "helm rollback steadfast":
+        it.run(command)
+        assert check_login() == first, f"{command} has changed the password"
+    it.run("kubectl delete secret steadfast-metrics-login")
+    it.helm()
+    assert check_login() != first and statuses(first)[0] == 401
+    it.remove()
+
+    # That chart gave Prometheus the cluster token.
+    it.chart = rendering.unpack_chart(PREVIOUS, it.plane.folder)
+    [current, *_] = it.kubelet.images
+    it.helm(f"replicas=1 monitoring.enabled=true image.tag={current.partition(':')[2]}")
+    it.await_cluster(f"chart {PREVIOUS}", 1)
+    it.chart = CHART
+    it.helm()
+    check_login()
 
 
 def orders(it: Deployment) -> None:

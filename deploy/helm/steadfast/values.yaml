@@ -110,7 +110,8 @@ podDisruptionBudget:
   # AlwaysAllow lets a drain also stop any pod that is not ready.
   unhealthyPodEvictionPolicy: ""
 
-# The jobs that Helm runs around an upgrade: those that shrink, check that the pods may stop, and set the eviction policy.
+# The jobs that Helm runs around an upgrade: those that shrink, check that the pods may stop, set the eviction policy, and
+# make Prometheus's login.
 hooks:
   # If empty, a pod requests 10m of CPU and 32Mi of memory.
   resources: {}
@@ -129,7 +130,8 @@ monitoring:
   enabled: false
   # The labels by which your Prometheus selects them.
   labels: {}
-  # A secret with a user's token under the key `token`. If empty, Prometheus gets the cluster token.
+  # A secret with a user's token under the key `token`. If empty, a job makes the user helm-metrics, who has no rights to
+  # keys. Name a secret for a standby, and for tools such as Argo CD, which would make a new password each time.
   tokenSecret: ""
   # Such as [BackupTooOld] for a cluster without backups.
   disabledAlerts: []

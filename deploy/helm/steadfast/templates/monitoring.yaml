@@ -1,6 +1,24 @@
 {{- $name := include "steadfast.name" . -}}
 {{- if .Values.monitoring.enabled }}
 {{- $labels := include "steadfast.labels" (list . .Values.monitoring.labels) }}
+{{- $login := print $name "-metrics-login" }}
+{{- if not .Values.monitoring.tokenSecret }}
+{{- /* Only the cluster can make a token, and the job has no right to store one in Kubernetes. So the user gets a password. */}}
+{{- $user := "helm-metrics" }}
+{{- $existing := lookup "v1" "Secret" .Release.Namespace $login }}
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $login }}
+  labels: {{ include "steadfast.labels" (list $) }}
+data:
+  username: {{ b64enc $user | quote }}
+  password: {{ dig "data" "password" (randAlphaNum 43 | b64enc) $existing | quote }}
+---
+{{- $args := list "user" "set" $user "--role=" "--password-file=/etc/steadfast-metrics/password" }}
+{{ include "steadfast.setupJob" (dict "root" . "task" "metrics" "args" $args "secret" $login) }}
+---
+{{- end }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -12,10 +30,16 @@ spec:
     matchLabels: { app: {{ $name }}, app.kubernetes.io/component: nodes }
   endpoints:
     - port: http
+      {{- with .Values.monitoring.tokenSecret }}
       authorization:
         credentials:
-          name: {{ .Values.monitoring.tokenSecret | default (include "steadfast.tokenSecret" .) | quote }}
+          name: {{ . | quote }}
           key: token
+      {{- else }}
+      basicAuth:
+        username: { name: {{ $login }}, key: username }
+        password: { name: {{ $login }}, key: password }
+      {{- end }}
       {{- with include "steadfast.tlsSecret" . }}
       {{- $files := $.Values.tls.files }}
       scheme: https

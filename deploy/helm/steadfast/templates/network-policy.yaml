@@ -13,7 +13,7 @@ spec:
     - from:
         - podSelector: { matchLabels: { app: {{ $name }} } }
     - from:
-        {{- range list "backup" "eviction" "shrink" "stream" "upgrade-check" }}
+        {{- range list "backup" "eviction" "metrics" "shrink" "stream" "upgrade-check" }}
         - podSelector: { matchLabels: { app: {{ $name }}-{{ . }} } }
         {{- end }}
       ports: [{ port: http }]
