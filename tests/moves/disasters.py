@@ -192,12 +192,12 @@ def limits_of_a_namespace(bed: Testbed) -> None:
     fill(ours, "app:{one}since", 10, 10)
     before = contents(redis_port(ours))
     for limit, says in (["--quota", "256KiB", "--policy", "allkeys-lru"], "do not fit"), (["--max-value", "500"], "at most"):
-        bed.expect(ours, ["namespace", "set", "app", "--prefix", "app:", *limit])
+        bed.expect(ours, ["namespace", "set", "app", "--prefix", "app:", "--replace", *limit])
         bed.expect(ours, ["restore", "backup", "--prefix", "app:{one}", "--yes"], 9, says)
         assert contents(redis_port(ours)) == before
     for policy in "allkeys-lru", "noeviction":
         ask(redis_port(ours), "FLUSHALL")
-        bed.expect(ours, ["namespace", "set", "app", "--prefix", "app:", "--quota", "512KiB", "--policy", policy])
+        bed.expect(ours, ["namespace", "set", "app", "--prefix", "app:", "--replace", "--quota", "512KiB", "--policy", policy])
         bed.expect(ours, ["restore", "backup", "--prefix", "app:{one}", "--yes"])
         assert len(contents(redis_port(ours))) == 300, "one shard may hold most of a quota"
 
@@ -258,7 +258,7 @@ def standby_with_a_past(bed: Testbed) -> None:
     first, standby = bed.cluster(1, 1), bed.cluster(1, 2)
     token = ask(redis_port(standby), "LOCK", "billing", ask(redis_port(standby), "SESSION", "OPEN", 60_000))
     start_standby(bed, first, standby)
-    bed.expect(standby, ["cluster", "promote"])
+    bed.expect(standby, ["cluster", "promote", "--force"])
     with Client(redis_port(standby)) as client:
         assert "FENCED" in str(client.pipeline([["MULTI"], ["FENCE", "billing", token], ["SET", "total", 1], ["EXEC"]])[-1])
 
@@ -266,7 +266,7 @@ def standby_with_a_past(bed: Testbed) -> None:
 def promotion_is_final(bed: Testbed) -> None:
     first, standby = bed.cluster(1, 1), bed.cluster(1, 2)
     stream = start_standby(bed, first, standby)
-    bed.expect(standby, ["cluster", "promote"])
+    bed.expect(standby, ["cluster", "promote", "--force"])
     stream.expect_end(0, "")
     stream.start()
     stream.expect_end(9, "--from-start")

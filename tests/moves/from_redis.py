@@ -11,6 +11,7 @@ from testbed import PASSWORD, Testbed, kill_a_leader, redis_port, split_a_shard
 from catalog import APPS, Workspace
 from contents import Contents, await_equal, contents
 from launcher import HOST, MASTER_NAME, Cluster, Server, await_condition
+from production import CUT_OVER
 from queues import Queue
 from resp import Client, Refusal, ask, encode, reply_of
 from writers import Writer, random_commands
@@ -50,8 +51,8 @@ def move(bed: Testbed, seed_port: int, masters: Callable[[], list[int]], kill_so
         assert reply_of(port, "FUNCTION", "LOAD", LIBRARY) == "moved"
     await_condition("the function", lambda: reply_of(redis_port(ours), "FUNCTION", "DELETE", "moved") == "OK")
     with writer.running():
-        # The writer's pops take no jobs.
-        said = bed.expect(ours, ["follow", bed.url(seed_port), "--cut-over", "--ignore-consumers"])
+        # The writer's pops take no jobs, and no client of Redis Cluster comes along.
+        said = bed.expect(ours, ["follow", bed.url(seed_port), *CUT_OVER, "--accept=port", "--ignore-consumers"])
     replicator.expect_end(0, "")
     keys = await_equal(lambda: contents(*masters()), lambda: contents(redis_port(ours)))
     assert all(isinstance(reply_of(port, "SET", "late", 1), Refusal) for port in masters())
@@ -168,7 +169,7 @@ def refusals(bed: Testbed) -> None:
         bed.expect(ours, [*follow, "--resync"], 6, "memory_max")
         bed.expect(ours, ["cluster", "promote"], 9, "no whole copy")
         client.ask("FLUSHALL")
-    bed.expect(ours, [*follow, "--resync", "--cut-over"])
+    bed.expect(ours, [*follow, "--resync", *CUT_OVER])
     assert contents(redis_port(ours)) == {}
     bed.expect(ours, follow, 9, "has been cut over to this cluster")
 
@@ -177,7 +178,7 @@ def keys_without_a_ttl(bed: Testbed) -> None:
     """A cluster that follows a cache holds more than its `memory_max`, but must be able to evict that excess."""
     ours, redis = bed.cluster(1, 1, memory_max="8MiB"), bed.redis()
     ours.cli("cluster", "eviction", "volatile-lru")
-    cut_over = ["follow", bed.url(redis.port), "--cut-over"]
+    cut_over = ["follow", bed.url(redis.port), *CUT_OVER, "--accept=eviction,room"]
     with Client(redis.port) as client:
         client.pipeline([["SET", number, "x" * 100_000] for number in range(90)])
         bed.expect(ours, cut_over, 9, "eviction policy must keep")
@@ -194,7 +195,7 @@ def cut_over_after_stop(bed: Testbed) -> None:
     await_condition("the copy", lambda: "following:" in replicator.log.read_text())
     replicator.process.kill()
     # Clients take a while to move.
-    bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over", "--switch", "sleep 1"], 0, "paused")
+    bed.expect(ours, ["follow", bed.url(redis.port), *CUT_OVER, "--switch", "sleep 1"], 0, "paused")
     assert reply_of(redis_port(ours), "GET", "kept") == "1"
     assert "NOREPLICAS" in reply_of(redis.port, "SET", "late", 1)
 
@@ -204,9 +205,11 @@ def slow_consumer(bed: Testbed) -> None:
     ours, redis = bed.cluster(1, 1), bed.redis()
     with Client(redis.port) as consumer:
         consumer.pipeline([["RPUSH", "jobs", "job"], ["BRPOP", "jobs", 0]])
-        cut_over = bed.start(ours, "follow", bed.url(redis.port), "--cut-over")
+        check = bed.start(ours, "follow", bed.url(redis.port), "--dry-run")
+        check.process.wait(60)
+        assert "Redis has run brpop" in check.log.read_text(), "the risk is not named beforehand"
+        cut_over = bed.start(ours, "follow", bed.url(redis.port), *CUT_OVER)
         cut_over.await_words("watching the consumers")
-        assert "warning: consumers: Redis has run brpop" in cut_over.log.read_text(), "the risk is not named beforehand"
         consumer.ask("HSET", "taken", "job", 1)
     cut_over.expect_end(0, "paused")
     assert reply_of(redis_port(ours), "HGET", "taken", "job") == "1"
@@ -214,7 +217,7 @@ def slow_consumer(bed: Testbed) -> None:
 
 def expect_job_to_be_spared(bed: Testbed, ours: Cluster, redis: Server, why: str) -> None:
     """The cut-over refuses, and the job can still be recorded."""
-    said = bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"], 9, why)
+    said = bed.expect(ours, ["follow", bed.url(redis.port), *CUT_OVER], 9, why)
     advice = said.partition("  next  ")[2]
     assert "--ignore-consumers" in advice and "--from-start" not in advice and "pausing the writers" not in said, said
     assert reply_of(redis.port, "HSET", "taken", "job", 1) == 1 and "READONLY" in reply_of(redis_port(ours), "SET", "early", 1)
@@ -228,7 +231,7 @@ def busy_consumer(bed: Testbed) -> None:
         expect_job_to_be_spared(bed, ours, redis, f"CLIENT KILL ID {number}")
         assert consumer.ask("CLIENT", "ID") == number
         consumer.pipeline([["RPUSH", "jobs", "job"], ["BRPOP", "jobs", 0]])
-        bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over", "--ignore-consumers"])
+        bed.expect(ours, ["follow", bed.url(redis.port), *CUT_OVER, "--ignore-consumers"])
 
 
 def pooled_consumers(bed: Testbed) -> None:
@@ -239,15 +242,15 @@ def pooled_consumers(bed: Testbed) -> None:
 
 
 def harmless_consumers(bed: Testbed) -> None:
-    """One consumer waits, one polls in vain, one has given that up, and the others leave each job stored in Redis."""
+    """One consumer waits, one polls in vain, one has turned to other commands, and the others leave each job stored in Redis."""
     ours, redis = bed.cluster(1, 1), bed.redis()
     script = "redis.call('HSET', KEYS[2], redis.call('RPOP', KEYS[1]), 1)"
     steps = [["RPUSH", "jobs", "a", "b", "c"], ["LMOVE", "jobs", "active", "LEFT", "LEFT"], ["EVAL", script, "2", "jobs", "taken"],
              ["RPOP", "jobs"], ["ZADD", "unacked_index", "INCR", "1", "job"], ["RPOP", "empty"]]
     with Client(redis.port) as idle, Client(redis.port) as pooled, Writer(bed.rng, lambda: [redis.port], lambda _: 10 * steps).running():
-        pooled.ask("LPOP", "empty")
+        pooled.pipeline([["LPOP", "empty"], ["PING"]])
         idle.socket.sendall(encode([["BRPOP", "empty", 0]]))
-        bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"])
+        bed.expect(ours, ["follow", bed.url(redis.port), *CUT_OVER])
     assert contents(redis_port(ours)) == contents(redis.port)
 
 

@@ -18,6 +18,8 @@ from testbed import Testbed, Tool, is_handshake, redis_port
 from writers import Writer
 
 MANUAL = Path(__file__).resolve().parents[2] / "docs/migrate/redis.md"
+# The cluster does not know Redis's password. rehearsals.py tests that gap, and how it is closed.
+CUT_OVER = ["--cut-over", "--accept=logins"]
 
 
 def info(server: Server, name: str) -> str:
@@ -54,7 +56,7 @@ def nearly_full(bed: Testbed) -> None:
     for number in range(200):
         ask(redis.port, *(["SET", number] if number < 130 else ["ZADD", "large", 9_999]), os.urandom(350_000).decode("latin-1"))
     before = contents(redis.port)
-    said = bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over", "--switch", "sleep 4"])
+    said = bed.expect(ours, ["follow", bed.url(redis.port), *CUT_OVER, "--accept=eviction", "--switch", "sleep 4"])
     assert info(redis, "evicted_keys") == "0" and contents(redis_port(ours)) == before
     assert "1 largest" in said and "NOREPLICAS" in reply_of(redis.port, "SET", "late", 1)
 
@@ -92,9 +94,9 @@ def no_needless_forks(bed: Testbed) -> None:
     assert info(redis, "total_forks") == "1"
     if info(redis, "redis_version") in {f"6.2.{patch}" for patch in range(7)}:
         ask(redis.port, "SCRIPT", "LOAD", "return 1")
-        bed.expect(ours, ["follow", bed.url(redis.port), "--resync", "--cut-over"], 9, "runs scripts")
+        bed.expect(ours, ["follow", bed.url(redis.port), "--resync", *CUT_OVER], 9, "runs scripts")
         ask(redis.port, "SCRIPT", "FLUSH")
-    bed.expect(ours, ["follow", bed.url(redis.port), "--resync", "--cut-over"])
+    bed.expect(ours, ["follow", bed.url(redis.port), "--resync", *CUT_OVER])
     assert reply_of(redis_port(ours), "STRLEN", "missed") == 200_000
 
 
@@ -106,10 +108,10 @@ def replica_as_source(bed: Testbed) -> None:
         follow(bed, ours, bed.url(replica.port))
         client.ask("INCR", "balance")
     await_copy(ours, master)
-    bed.expect(ours, ["follow", bed.url(replica.port), "--cut-over"], 9, bed.name(master.port))
+    bed.expect(ours, ["follow", bed.url(replica.port), *CUT_OVER], 9, bed.name(master.port))
     with Client(replica.port) as reader:
         reader.ask("CLIENT", "SETNAME", "reader")
-        bed.expect(ours, ["follow", bed.url(master.port), "--cut-over"])
+        bed.expect(ours, ["follow", bed.url(master.port), *CUT_OVER])
         assert "reader" not in ask(replica.port, "CLIENT", "LIST")
     ask(replica.port, "REPLICAOF", "NO", "ONE")
     assert "NOREPLICAS" in reply_of(replica.port, "SET", "late", 1)
@@ -144,7 +146,7 @@ def quick_sentinel(bed: Testbed) -> None:
     bed.enter_context(sentinel)
     await_condition("Sentinel to know the replica", lambda: "+slave" in sentinel.log.read_text())
     bed.environment["REDISCLI_AUTH"] = "of-the-master"
-    said = bed.expect(ours, ["follow", bed.url(port, ":of-the-sentinel@"), "--cut-over", "--switch", "sleep 7"])
+    said = bed.expect(ours, ["follow", bed.url(port, ":of-the-sentinel@"), *CUT_OVER, "--switch", "sleep 7"])
     assert "of-the-" not in said and "+sdown master" not in sentinel.log.read_text()
     assert "NOREPLICAS" in reply_of(master.port, "SET", "late", 1)
 
@@ -169,7 +171,7 @@ def valkey_cluster(bed: Testbed) -> None:
         client.pipeline([["SELECT", 1], ["FLUSHDB"]])
     await_copy(ours, *masters)
     bed.expect(ours, ["follow", source("few")], 2, to_follow)
-    bed.expect(ours, ["follow", source("closer"), "--cut-over"])
+    bed.expect(ours, ["follow", source("closer"), *CUT_OVER, "--accept=port"])
 
 
 def expiring_under_other_clocks(bed: Testbed) -> None:
@@ -187,7 +189,7 @@ def expiring_under_other_clocks(bed: Testbed) -> None:
         ]).running():
             follow(bed, ours, bed.url(valkey.port))
             await_condition("expiry", lambda: 100 < int(info(valkey, "expired_keys")))
-            bed.expect(ours, ["follow", bed.url(valkey.port), "--cut-over"])
+            bed.expect(ours, ["follow", bed.url(valkey.port), *CUT_OVER])
 
 
 def consumer_groups(bed: Testbed) -> None:
@@ -210,7 +212,7 @@ def sorted_by_chance(bed: Testbed) -> None:
         client.pipeline([["SADD", "all", *members], *(["SET", f"weight:{it}", "same"] for it in members)])
         replicator = follow(bed, ours, bed.url(redis.port))
         client.pipeline([["SORT", "all", "BY", "weight:*", "ALPHA", "STORE", "sorted"], ["EXPIRE", "sorted", 3_600]])
-    bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"], says="copied anew")
+    bed.expect(ours, ["follow", bed.url(redis.port), *CUT_OVER], says="copied anew")
     replicator.expect_end(0, "")
     await_copy(ours, redis)
 
@@ -241,7 +243,7 @@ def failed_cut_over(bed: Testbed) -> None:
     with Client(redis.port) as client:
         client.pipeline([["SELECT", 20], ["SET", "a", 1]])
     for user, cause in 60 * [("limited:secret@", "PSYNC")] + 3 * [("", "database 20")]:
-        assert "panicked" not in bed.expect(ours, ["follow", bed.url(redis.port, user), "--cut-over"], 9, cause)
+        assert "panicked" not in bed.expect(ours, ["follow", bed.url(redis.port, user), *CUT_OVER], 9, cause)
 
 
 def promotion_without_replicator(bed: Testbed) -> None:
@@ -251,14 +253,17 @@ def promotion_without_replicator(bed: Testbed) -> None:
     promotion = bed.start_program("promote", "faketime", "--exclude-monotonic", "1 hour", *ours.command("cluster", "promote"))
     promotion.expect_end(9, "--force")
     [advice] = re.findall(r"`steadfast ([^`]*)`", promotion.log.read_text())
-    bed.expect(ours, shlex.split(advice.replace("FILE", "certs/ca.pem")))
+    bed.expect(ours, [*shlex.split(advice.replace("FILE", "certs/ca.pem")), "--accept=logins"])
     assert contents(redis_port(ours)) == contents(redis.port)
 
 
 def replica_behind_nat(bed: Testbed) -> None:
     ours, master, stranger = bed.cluster(1, 1), bed.redis(), bed.redis()
     replica_of(bed, master, f"replica-announce-port {stranger.port}")
-    bed.expect(ours, ["follow", bed.url(master.port), "--cut-over"], says="another server")
+    cut_over = ["follow", bed.url(master.port), *CUT_OVER]
+    assert "another server" in bed.expect(ours, cut_over, 9, "--accept replicas")
+    assert reply_of(master.port, "SET", "still", "open") == "OK"
+    bed.expect(ours, [*cut_over, "--accept=replicas"])
     assert reply_of(stranger.port, "SET", "own", 1) == "OK"
 
 
@@ -267,14 +272,14 @@ def switch_moves_the_url(bed: Testbed) -> None:
     source = bed.url(bed.relay(lambda: redis_port(ours) if switched.exists() else redis.port))
     with Client(redis.port) as subscriber, Client(redis_port(ours)) as moved:
         subscriber.ask("SUBSCRIBE", "news")
-        bed.expect(ours, ["follow", source, "--cut-over", "--switch", f"touch {switched}; sleep 4"])
+        bed.expect(ours, ["follow", source, *CUT_OVER, "--switch", f"touch {switched}; sleep 4"])
         assert ask(redis.port, "PUBLISH", "news", 1) == 0 and moved.ask("PING") == "PONG"
 
 
 def wrong_side(bed: Testbed) -> None:
     """No cut-over succeeds with a rehearsal's cluster, an emptied one, or another Redis."""
     rehearsal, ours, redis, other = bed.cluster(1, 1), bed.cluster(1, 1), bed.redis(), bed.redis()
-    cut_over = ["follow", bed.url(redis.port), "--cut-over"]
+    cut_over = ["follow", bed.url(redis.port), *CUT_OVER]
     for cluster in rehearsal, ours:
         ask(redis.port, "CONFIG", "SET", "min-replicas-to-write", 0)
         ask(redis.port, "INCR", "orders")
@@ -283,7 +288,7 @@ def wrong_side(bed: Testbed) -> None:
     ask(redis_port(ours), "FLUSHALL")
     type_advice(bed, redis, bed.expect(ours, cut_over, 9))
     follow(bed, ours, bed.url(redis.port))
-    bed.expect(ours, ["follow", bed.url(other.port), "--cut-over"], 9, f"name {bed.name(redis.port)}")
+    bed.expect(ours, ["follow", bed.url(other.port), *CUT_OVER], 9, f"name {bed.name(redis.port)}")
     bed.expect(ours, cut_over)
     assert contents(redis_port(ours)) == contents(redis.port)
 
@@ -321,7 +326,7 @@ def killed_cut_over(bed: Testbed) -> None:
         ask(redis.port, "INCR", "orders")
         with lock:
             requests_left = requests
-            victims.append(bed.start_program("cut-over", *ours.command("follow", source, "--cut-over", endpoint=endpoint)))
+            victims.append(bed.start_program("cut-over", *ours.command("follow", source, *CUT_OVER, endpoint=endpoint)))
         code = victims[0].process.wait(60)
         victims.clear()
         is_cluster_open = reply_of(redis_port(ours), "DEL", "nothing") == 0
@@ -331,7 +336,7 @@ def killed_cut_over(bed: Testbed) -> None:
             is_source_open = isinstance(client.pipeline([["INCR", "orders"]])[0], int)
         assert not (is_cluster_open and is_source_open), f"both sides take writes after {requests} requests"
         states.append("the cluster" if is_cluster_open else "Redis" if is_source_open else "neither")
-        bed.expect(ours, ["follow", source, "--cut-over"])
+        bed.expect(ours, ["follow", source, *CUT_OVER])
         replicator.expect_end(0, "")
         assert "NOREPLICAS" in reply_of(redis.port, "INCR", "orders") and contents(redis_port(ours)) == contents(redis.port)
         if code == 0:

@@ -10,7 +10,7 @@ import time
 import references
 from contents import contents
 from launcher import HOST, MASTER_NAME, await_condition
-from production import follow, info
+from production import CUT_OVER, follow, info
 from resp import LOGINS, Client, Login, ask, reply_of
 from testbed import PASSWORD, Testbed, redis_port
 
@@ -91,7 +91,7 @@ def imported_users(bed: Testbed) -> None:
 def hardened_redis(bed: Testbed) -> None:
     ours, redis = bed.cluster(1, 1), bed.redis('rename-command CONFIG ""')
     assert "promote --force" in follow(bed, ours, bed.url(redis.port)).log.read_text()
-    bed.expect(ours, ["follow", bed.url(redis.port), "--cut-over"], 9, "promote --force")
+    bed.expect(ours, ["follow", bed.url(redis.port), *CUT_OVER], 9, "promote --force")
     assert reply_of(redis.port, "SET", "still", "open") == "OK"
 
 
@@ -113,7 +113,7 @@ def certificates_without_addresses(bed: Testbed) -> None:
     bed.expect(ours, ["follow", by_address.replace("named", "certs") + "&verify=ca"], 2, "?ca=FILE")
     bed.expect(ours, ["follow", f"rediss://{HOST}:{ports[1]}?verify=ca"], 2, "not the URL")
     follow(bed, ours, by_address + "&verify=ca").kill()
-    bed.expect(ours, ["follow", by_address.replace(HOST, "localhost"), "--cut-over"])
+    bed.expect(ours, ["follow", by_address.replace(HOST, "localhost"), "--cut-over", "--accept=TLS"])
 
 
 def redis_is_gone(bed: Testbed) -> None:

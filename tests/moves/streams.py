@@ -72,7 +72,7 @@ def all_types(bed: Testbed) -> None:
     bed.expect(restored, ["restore", str(archive), "--at", await_mark(archive, streams[0])])
     await_equal(lambda: contents(redis_port(ours)), lambda: contents(redis_port(restored)))
     await_condition("the namespace", lambda: all("shop/" in bed.expect(it, ["namespace", "list"]) for it in (standby, restored)))
-    bed.expect(standby, ["cluster", "promote"])
+    bed.expect(standby, ["cluster", "promote", "--force"])
     streams[1].expect_end(0, "")
     assert 0 < (standby.folder / "node-1.log").read_text().count("POST /v1/follow") < 10, "the audit log is empty, or flooded"
     print(f"{keys} equal keys after {len(marks(archive))} marks")

@@ -173,12 +173,14 @@ def promotion_beside_a_switch(bed: Testbed) -> None:
 
 
 def drill(bed: Testbed) -> None:
-    """A promotion beside a healthy source gets the last writes and settings."""
+    """A promotion beside a healthy source is refused, but only once the last writes and settings have come."""
     first, standby = bed.cluster(1, 1), bed.cluster(1, 1)
     bed.start(first, "stream", "--to", standby.endpoints()).await_words("follows from there")
     fill(first, "order/", 50)
     ask(redis_port(first), "CONFIG", "SET", "notify-keyspace-events", "xE")
-    bed.expect(standby, ["cluster", "promote"])
+    bed.expect(standby, ["cluster", "promote"], 9, "--cut-over")
+    assert takes_writes(first) and not takes_writes(standby)
+    bed.expect(standby, ["cluster", "promote", "--force"])
     assert contents(redis_port(standby)) == contents(redis_port(first))
     assert ask(redis_port(standby), "CONFIG", "GET", "notify-keyspace-events")[1] == "xE"
     await_condition("the audit log", lambda: "is promoted" in (standby.folder / "node-1.log").read_text())

@@ -147,14 +147,21 @@ def import_advice(bed: Testbed) -> None:
     environment |= {f"STEADFAST_{name[2:].upper().replace('-', '_')}": value for name, value in (it.split("=") for it in ours.login_flags)}
     login = {"key": "login", "ttl_ms": 3_600_000, "db": 2}
     binary = {"key": "binary", "value64": "_w", "db": 2}
-    for first, value in (login | {"value": "ann", "owner": "web"}, "ann"), (login | {"value": {"id": 1}}, '{"id":1}'):
+
+    def refusals(first: object) -> Iterator[str]:
         for text in json.dumps([first, binary], indent=2), f"{json.dumps(first)}\n{json.dumps(binary)}\n":
             (bed.folder / "FILE").write_text(text)
-            [line] = re.findall(r"`(jq [^`]*)`", " ".join(bed.expect(ours, ["import", "FILE"], 2).split()))
-            subprocess.run(line.replace("steadfast", str(bed.binary)), shell=True, cwd=bed.folder, env=environment, check=True)
-            with Client(redis_port(ours)) as client:
-                client.ask("SELECT", 2)
-                assert client.ask("MGET", "login", "binary") == [value, "\xff"] and client.ask("TTL", "login") > 3_000
-                client.ask("FLUSHALL")
+            yield " ".join(bed.expect(ours, ["import", "FILE"], 2).split())
+
+    # A command that drops an unknown field might drop a TTL.
+    for said in refusals(login | {"value": "ann", "owner": "web"}):
+        assert "rename the field" in said and "`jq" not in said, said
+    for said in refusals(login | {"value": {"id": 1}}):
+        [line] = re.findall(r"`(jq [^`]*)`", said)
+        subprocess.run(line.replace("steadfast", str(bed.binary)), shell=True, cwd=bed.folder, env=environment, check=True)
+        with Client(redis_port(ours)) as client:
+            client.ask("SELECT", 2)
+            assert client.ask("MGET", "login", "binary") == ['{"id":1}', "\xff"] and client.ask("TTL", "login") > 3_000
+            client.ask("FLUSHALL")
     (bed.folder / "password").write_text("a password with a space at its end \n")
     assert "white space" in ours.try_cli("user", "set", "ada", "--password-file", bed.folder / "password").stderr
