@@ -77,7 +77,8 @@ class Machine(contextlib.ExitStack):
         settings = {name: self.endpoint(name) for name in PORTS} | {
             "data": f"{self.volume}/data", "audit_log": f"{self.volume}/audit.log", "zone": self.zone, "token_file": str(token),
             "tls_cert": f"{certificates}/{self.address}.pem", "tls_ca": f"{certificates}/ca.pem"}
-        lines = [f'{name} = "{value}"' for name, value in settings.items()]        (self.folder / "steadfast.toml").write_text("\n".join(lines) + "\n")
+        lines = [f'{name} = "{value}"' for name, value in settings.items()]
+        (self.folder / "steadfast.toml").write_text("\n".join(lines) + "\n")
 
     def start(self, program: Path) -> None:
         command = [*self.memory.enter(), *self.network.enter(self.host),
