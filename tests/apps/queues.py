@@ -26,6 +26,8 @@ class Kind:
     # Which of `errors` and `overlaps` its workers write.
     logs: tuple[str, ...] = ()
     always_sentinel: bool = False
+    # Its program knows neither Sentinel nor `count`, which outage.py does not need.
+    only_outage: bool = False
 
 
 QUEUES = {
@@ -36,6 +38,7 @@ QUEUES = {
     "spring-boot": Kind(2, ("errors",), always_sentinel=True),
     "asynq": Kind(2, ("errors",)),
     "bullmq": Kind(2),
+    "sidekiq": Kind(1, only_outage=True),
 }
 COLUMNS = ["Queue", "Accepted", "Enqueue errors", "Worker errors", "Never ran", "Ran twice", "Locks with two holders",
            "Unfinished in the store", "Exits", "Stalls", "Faults while at work"]

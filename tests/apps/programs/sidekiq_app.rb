@@ -29,7 +29,18 @@ rescue StandardError => e
   puts "failed: #{name}: #{e.message}"
 end
 
-if $PROGRAM_NAME == __FILE__
+def produce
+  $stdin.each_line(chomp: true) do |job|
+    Record.perform_async("ran", job)
+    File.write("accepted", "#{job}\n", mode: "a")
+  rescue StandardError => e
+    warn e.full_message
+    File.write("refused", "#{job}\n", mode: "a")
+    sleep 0.5
+  end
+end
+
+def run_checks
   $stdout.sync = true
   numbers = (1..100).to_a
   large = "0123456789" * 120_000
@@ -41,3 +52,5 @@ if $PROGRAM_NAME == __FILE__
   check("scheduled_job", ["due"], start: -> { Record.perform_in(1, "later", "due") }) { lines("later") }
   check("statistics", [1, 0, 1]) { Sidekiq::Stats.new.then { [_1.processes_size, _1.enqueued, _1.failed] } }
 end
+
+send({ "check" => :run_checks, "produce" => :produce }.fetch(ARGV[0])) if $PROGRAM_NAME == __FILE__
