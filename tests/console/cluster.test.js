@@ -110,7 +110,7 @@ test("lag, a move, a hot key and a violation, planted in the responses, are show
     operations.push({ kind: "add", node: 3, state: "running", begun_ms: Date.now(), changes_made: 1, changes_left: 2 }),
   );
   await plant("/v1/activity", ({ probe }) => Object.assign(probe, { violations: 1, last_violation: "a lost write" }));
-  await plant("/v1/cache/keys", ({ keys }) => keys.push({ key: "popular", bytes: 100, uses: 9 }));
+  await plant("/v1/cache/keys", ({ keys }) => keys.push({ key: "popular", bytes: 100, uses: 0, recent_uses: 9 }));
   await tab.visit("keys/hot");
   await tab.sees("Hot keys", /popular.*100\sB\s*9/);
   await tab.visit("topology?shard=1");

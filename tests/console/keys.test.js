@@ -232,11 +232,6 @@ test("elements of collections are edited and removed with a check too", async (t
       ["HGET", "user", "age"],
     ],
     [
-      ["RPUSH", "queue", "1"],
-      ["LPUSH", "queue", "2"],
-      ["LINDEX", "queue", 0],
-    ],
-    [
       ["ZADD", "ranks", "1", "ann"],
       ["ZADD", "ranks", "2", "ann"],
       ["ZSCORE", "ranks", "ann"],
@@ -258,7 +253,7 @@ test("elements of collections are edited and removed with a check too", async (t
   await tab.click("Remove");
   await tab.click("Remove", tab.dialog());
   await tab.sees("Key", "There is no such key");
-  await tab.visit(keyView("queue"));
+  await tab.visit(keyView("user"));
   await tab.click("Delete");
   await tab.click("Delete", tab.dialog());
   await tab.sees("Key", "There is no such key");

@@ -66,7 +66,7 @@ test("a confined user sees and changes only their prefix, and is told why", asyn
   };
   await edit("shop/cart/1");
   await tab.sees("Key", "edited");
-  tab.expectedFailures.push(/status of 403/);
+  tab.expectedFailures.push(/status of 40[39]/);
   await edit("shop/price");
   await tab.sees(tab.dialog(), /You do not have permission.*Nothing was changed/);
   await tab.click("Cancel");
@@ -82,4 +82,24 @@ test("a confined user sees and changes only their prefix, and is told why", asyn
   tab.expectedFailures.push(/status of 401/);
   await cluster.send("DELETE", "/v1/users/ann?timeout=30s");
   await tab.page.getByLabel("Token or password").waitFor();
+});
+
+test("a user who may not run scripts edits a string, which keeps its flags and its TTL", async (t) => {
+  const { cluster } = fixture;
+  const role = { read: ["plain/"], write: ["plain/"], commands: ["-@scripting"] };
+  await cluster.send("PUT", "/v1/roles/plain?timeout=30s", role);
+  await cluster.send("POST", "/v1/users/bob?timeout=30s", { roles: ["plain"], password: PASSWORD });
+  await cluster.command("MC.SET", "plain/a", "old", "FLAGS", 0x8000_0004, "EX", 3600);
+  const deadline = await cluster.command("PEXPIRETIME", "plain/a");
+  const tab = await fixture.openTab(t);
+  tab.expectedFailures = [/401.*whoami/, /status of 403/];
+  await tab.visit("keys?key=plain/a");
+  await logIn(tab, "bob", PASSWORD);
+  await tab.click("Edit");
+  await tab.dialog().getByLabel("Value").fill("edited");
+  await tab.click("Save");
+  await tab.sees("Key", "edited");
+  assert.ok(Math.abs((await cluster.command("PEXPIRETIME", "plain/a")) - deadline) <= 1000);
+  const { base64url } = await cluster.command("MC.GET", "plain/a");
+  assert.equal(Buffer.from(base64url, "base64url").readUInt32BE(), 0x8000_0004);
 });

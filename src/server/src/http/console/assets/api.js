@@ -45,7 +45,10 @@ export async function open(path, { method = "GET", query = {}, headers = {}, bod
   if (response.status === 401) dispatchEvent(new Event("unauthorized"));
   // A proxy's error, or that of a HEAD, has no problem in its body.
   const problem = await response.json().catch(() => ({}));
-  throw new ApiError({ detail: `the response was HTTP ${response.status}`, ...problem, status: response.status });
+  const { status } = response;
+  // A proxy may have passed the request on before it failed.
+  const outcome = 500 <= status ? "unknown" : "not_applied";
+  throw new ApiError({ detail: `the response was HTTP ${status}`, outcome, ...problem, status });
 }
 
 /** Returns the headers and the whole body, as `read` makes it of the response. */

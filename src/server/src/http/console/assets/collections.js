@@ -3,7 +3,8 @@
 //   length    the command that counts its elements
 //   page      (key, at) => {rows, next}, where `at` and `next` are cursors, and null at either end
 //   columns   of the table
-//   edit      for a row: the command that reads its value, and the one that writes it, both without the key
+//   edit      for a row: the command that reads its value, and the one that writes it, both without the key.
+//             The elements of a list have no names to read them by, so they are replaced `inPlace` instead.
 //   remove    for a row: the command that removes it
 
 import { fromWord, toWord } from "./bytes.js";
@@ -19,15 +20,21 @@ const offset = (at) => (/^\d+$/.test(at) ? Number(at) : 0);
 const showName = (row) => showBytes(row.name);
 const showValue = (row) => showBytes(row.value);
 
-/** `toRows(words, deadlines)` converts a page of ITEMS, whose size in bytes is bounded too. */
+/** `toRows(words, deadlines, revision)` converts a page of ITEMS, whose size in bytes is bounded too. */
 async function itemsPage(key, at, toRows) {
-  const [, , next, words, deadlines] = (await key.query("ITEMS", key.word, at ?? 0, PAGE_ELEMENTS)) ?? [
+  const [, revision, next, words, deadlines] = (await key.query("ITEMS", key.word, at ?? 0, PAGE_ELEMENTS)) ?? [
     null,
     null,
     0,
     [],
   ];
-  return { rows: toRows(words, deadlines), next: next === 0 ? null : next };
+  return { rows: toRows(words, deadlines, revision), next: next === 0 ? null : next };
+}
+
+function listRows(start, words, revision) {
+  const values = words.map(fromWord);
+  const hasTwin = (value) => values.indexOf(value) !== values.lastIndexOf(value);
+  return values.map((value, index) => ({ index: start + index, value, revision, hasTwin: hasTwin(value) }));
 }
 
 async function sortedSetPage(key, at) {
@@ -84,15 +91,12 @@ export const COLLECTIONS = {
   },
   list: {
     length: "LLEN",
-    page: (key, at) =>
-      itemsPage(key, offset(at), (words) =>
-        words.map((word, index) => ({ index: offset(at) + index, value: fromWord(word) })),
-      ),
+    page: (key, at) => itemsPage(key, offset(at), (words, _, revision) => listRows(offset(at), words, revision)),
     columns: [
       ["Index", (row) => row.index, "number"],
       ["Element", showValue, "wide"],
     ],
-    edit: ({ index }) => ({ read: ["LINDEX", index], write: (value) => ["LSET", index, value] }),
+    inPlace: true,
   },
   set: {
     length: "SCARD",

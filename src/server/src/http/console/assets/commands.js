@@ -15,6 +15,8 @@ const WORD = /\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s"']\S*))(?=\s|$
 
 /** What was typed, which lasts while the tab does not reload. */
 const typed = [];
+/** It lasts as long, or a recalled command would run in another database than before. */
+let chosenDb = "0";
 
 /** Splits a line as redis-cli does: escapes count only in double quotes. Returns null if a quote is not closed. */
 function splitWords(line) {
@@ -70,9 +72,10 @@ export function commandsPage({ me }) {
   });
   const db = h(
     "select",
-    { "aria-label": "Database" },
+    { "aria-label": "Database", onchange: () => (chosenDb = db.value) },
     Array.from({ length: DATABASES }, (_, value) => h("option", { value }, `db ${value}`)),
   );
+  db.value = chosenDb;
   const exchanges = h("ul.exchanges", { "aria-live": "polite" });
   const onsubmit = async (event) => {
     event.preventDefault();

@@ -2,6 +2,14 @@
 
 const HANDLERS = ["onclick", "onkeydown", "onpointermove", "onpointerleave", "onblur"];
 
+const identities = new WeakMap();
+
+/** Says what an element stands for, so that `patch` never reuses it, and its focus, for anything else. */
+export function identified(identity, element) {
+  identities.set(element, identity);
+  return element;
+}
+
 const toNodes = (children) =>
   [children]
     .flat(Infinity)
@@ -30,18 +38,31 @@ export const svg = (tag, ...rest) =>
 
 /**
  * Makes the children of `parent` look like `children`, changing only what differs, so that focus, selection and
- * scrolling survive each poll. Of their handlers, only HANDLERS are kept up to date.
+ * scrolling survive each poll. Children are paired in order, among those of the same identity or without one. Of their
+ * handlers, only HANDLERS are kept up to date.
  */
 export function patch(parent, children) {
-  const [olds, news] = [[...parent.childNodes], toNodes(children)];
-  news.forEach((next, index) => {
-    const old = olds[index];
-    if (!old) parent.append(next);
-    else if (old.nodeName !== next.nodeName) old.replaceWith(next);
-    else if (old instanceof Element) patchElement(old, next);
+  const unpaired = Map.groupBy(parent.childNodes, (old) => identities.get(old));
+  const nodes = toNodes(children).map((next) => {
+    const old = unpaired.get(identities.get(next))?.shift();
+    if (old?.nodeName !== next.nodeName) return next;
+    if (old instanceof Element) patchElement(old, next);
     else if (old.data !== next.data) old.data = next.data;
+    return old;
   });
-  for (const old of olds.slice(news.length)) old.remove();
+  arrange(parent, nodes);
+}
+
+/** Makes `nodes` the children. One that is moved loses the focus, so the others move around the one that has it. */
+function arrange(parent, nodes) {
+  const kept = new Set(nodes);
+  for (const old of [...parent.childNodes]) if (!kept.has(old)) old.remove();
+  let place = parent.firstChild;
+  for (const node of nodes) {
+    const stays = node === place || (node.parentNode === parent && node.contains(document.activeElement));
+    if (stays) place = node.nextSibling;
+    else parent.insertBefore(node, place);
+  }
 }
 
 function patchElement(old, next) {

@@ -2,7 +2,7 @@
 
 import { fromText, hexByte, toText } from "./bytes.js";
 import { difference } from "./difference.js";
-import { h, patch } from "./dom.js";
+import { h } from "./dom.js";
 import { escapeBytes, isPlainText, unescapeBytes } from "./escapes.js";
 import { button, errorText, field, note, openDialog } from "./widgets.js";
 
@@ -13,26 +13,66 @@ function parseHex(text) {
   return digits.replace(/../g, (pair) => String.fromCharCode(parseInt(pair, 16)));
 }
 
-/** A text field turns CRLF into LF, and hides controls. Values with those are edited with escapes. */
+/** A text field turns CR and CRLF into LF, and shows no control characters. */
+const isText = (bytes) => !/(?![\n\t])\p{Cc}/u.test(toText(bytes) ?? "\0");
+const isCrlfText = (bytes) => !/(?<!\r)\n/.test(bytes) && isText(bytes.replaceAll("\r\n", "\n"));
+
+/** A value opens in the first that `holds` it. Escapes come late, because they change what a typed backslash means. */
 const NOTATIONS = {
-  text: { label: "Text", write: toText, read: fromText },
+  text: { label: "Text", holds: isText, write: toText, read: fromText },
+  crlf: {
+    label: "Text with CRLF line ends",
+    holds: isCrlfText,
+    write: toText,
+    read: (text) => fromText(text.replaceAll("\n", "\r\n")),
+  },
   escaped: {
     label: "Text with escapes: \\r \\xff \\\\",
+    holds: () => true,
     write: (bytes) => escapeBytes(bytes, { multiline: true }),
     read: unescapeBytes,
   },
-  hex: { label: "Hex", write: (bytes) => [...bytes].map(hexByte).join(" "), read: parseHex },
+  hex: { label: "Hex", holds: () => true, write: (bytes) => [...bytes].map(hexByte).join(" "), read: parseHex },
 };
 
-export const writeFailure = (error) =>
+export const ESCAPES_HINT = "A backslash begins an escape here, such as \\t or \\xff. Type \\\\ for a backslash.";
+const INVISIBLE_HINT = "This value has invisible characters, which are kept. The notation with escapes shows them.";
+
+/** `isInDoubt` says whether this attempt or an earlier one may have taken effect. */
+export const writeFailure = (error, isInDoubt) =>
   note(
     "bad",
     errorText(error),
-    error.outcome === "unknown" ? "The write may have taken effect. It is safe to try again." : "Nothing was changed.",
+    isInDoubt ? "The write may have taken effect. It is safe to try again." : "Nothing was changed.",
   );
 
+/**
+ * Returns `{element, show, run}`: the place where a dialog reports on its writes. `run(write)` does one at a time.
+ * `show` takes the focus, so that a second Enter presses no button.
+ */
+export function outcomeView() {
+  const element = h("div", { role: "alert", tabindex: -1 });
+  return {
+    element,
+    show(...content) {
+      element.replaceChildren(h("div", content));
+      element.focus();
+    },
+    async run(write) {
+      const dialog = element.closest("dialog");
+      if (dialog.ariaBusy === "true") return;
+      dialog.ariaBusy = "true";
+      await write().finally(() => (dialog.ariaBusy = "false"));
+    },
+  };
+}
+
+/** The answer to a question has a button of its own, away from the one whose press has raised the question. */
+export const answerButton = (label, onclick) => h("p.answer", button(label, onclick, { class: "primary danger" }));
+
 function valueField(initial, onError) {
-  let notation = isPlainText(initial) ? "text" : toText(initial) === null ? "hex" : "escaped";
+  let notation = toText(initial) === null ? "hex" : Object.keys(NOTATIONS).find((it) => NOTATIONS[it].holds(initial));
+  const hint = h("small");
   const area = h("textarea.data", {
     rows: 10,
     spellcheck: "false",
@@ -44,12 +84,13 @@ function valueField(initial, onError) {
   const show = (bytes) => {
     area.value = NOTATIONS[notation].write(bytes);
     select.value = notation;
+    const hasInvisible = notation !== "hex" && !isPlainText(fromText(area.value));
+    hint.textContent = notation === "escaped" ? ESCAPES_HINT : hasInvisible ? INVISIBLE_HINT : "";
   };
   const onchange = () => {
     try {
       const bytes = read();
-      if (select.value === "text" && !isPlainText(bytes))
-        throw new Error("plain text cannot hold all bytes of this value");
+      if (!NOTATIONS[select.value].holds(bytes)) throw new Error("that notation cannot hold all bytes of this value");
       notation = select.value;
       show(bytes);
     } catch (error) {
@@ -63,74 +104,98 @@ function valueField(initial, onError) {
     Object.entries(NOTATIONS).map(([value, { label }]) => h("option", { value }, label)),
   );
   show(initial);
-  return { area, notation: field("Notation", select), read };
+  return { area, hint, notation: field("Notation", select), read };
 }
 
-function conflictView(mine, theirs, isNew) {
+function comparison(mine, theirs) {
   const side = (title, content) => h("div", h("h3", title), h("pre.value", { "aria-label": title }, content));
-  const what = isNew ? "This key exists already" : "Someone else changed this while you were editing";
-  return [
-    note("warn", h("b", `${what}. `), "Nothing was saved."),
-    h(
-      "div.conflict",
-      side(
-        theirs.revision ? `Stored now, revision ${theirs.revision}` : "Stored now",
-        theirs.value === null ? h("i", theirs.instead) : difference(theirs.value, mine),
-      ),
-      side("Yours", difference(mine, theirs.value ?? "")),
+  return h(
+    "div.conflict",
+    side(
+      theirs.revision ? `Stored now, revision ${theirs.revision}` : "Stored now",
+      theirs.value === null ? h("i", theirs.instead) : difference(theirs.value, mine),
     ),
-  ];
+    side("Yours", difference(mine, theirs.value ?? "")),
+  );
+}
+
+/** `attempted` has the values that were sent and not answered. */
+function conflictNote(theirs, attempted) {
+  const say = (what, ...rest) => note("warn", h("b", `${what}. `), rest);
+  const advice = theirs.advice && ` ${theirs.advice}`;
+  if (!attempted.size)
+    return say(theirs.why ?? "Someone else changed this while you were editing", "Nothing was saved.", advice);
+  if (attempted.has(theirs.value))
+    return say("The value of your earlier attempt is stored", "This attempt has changed nothing.", advice);
+  return say(theirs.why ?? "This has changed", "Your earlier attempt may have been saved, but not this one.", advice);
 }
 
 /**
- * `base` is what the edit replaces: its `value` and, for a whole key, its `revision`. `save(value, base)` fails with 412 if that is outdated.
- * `current()` then returns the next base: without a value it says what there is `instead`.
+ * `base` is what the edit replaces: its `value` and, for a whole key, its `revision`. `save(value, base)` fails with
+ * 412 if that is outdated. `current()` then returns what is there now, as a base that the user may choose to replace.
+ * It may also have:
+ *
+ *   instead   what there is, if its value is null
+ *   why       what has happened, unless someone has just changed the value
+ *   advice    what the user should know before going on
+ *   answer    the label of the button that replaces it, or null if it must not be replaced
+ *
+ * `attempts.isInDoubt` says whether a save may have taken effect. Returns a function that withdraws the question.
  */
-export function openEditor({ title, subject, after, base, save, current, onSaved }) {
-  const [outcome, submit] = [h("div", { role: "alert" }), h("button.primary", "Save")];
-  const showError = (error) => patch(outcome, writeFailure(error));
+export function openEditor({ title, subject, after, base, attempts, save, current, onSaved }) {
+  const outcome = outcomeView();
+  const attempted = new Set();
+  let answer = null;
+  // The answer stays, since trying it again needs it.
+  const showError = (error) => outcome.show(writeFailure(error, attempts.isInDoubt), answer);
   const value = valueField(base.value, showError);
   const showConflict = async (mine) => {
-    const isNew = base.revision === null;
-    base = await current();
-    patch(outcome, conflictView(mine, base, isNew));
-    submit.textContent = "Overwrite with yours";
-    submit.classList.add("danger");
+    const theirs = await current();
+    const { answer: label = "Overwrite with yours" } = theirs;
+    answer = label && answerButton(label, () => form.reportValidity() && outcome.run(() => replace(theirs)));
+    outcome.show(conflictNote(theirs, attempted), comparison(mine, theirs), answer);
   };
-  const onsubmit = async (event) => {
-    event.preventDefault();
-    if (submit.disabled) return;
-    submit.disabled = true;
+  const replace = async (replaced) => {
+    let mine;
     try {
-      await save(value.read(), base);
+      mine = value.read();
+      await save(mine, replaced);
       dialog.close();
       onSaved();
     } catch (error) {
-      if (error.status === 412) await showConflict(value.read()).catch(showError);
+      if (error.outcome === "unknown" && attempts.isInDoubt) attempted.add(mine);
+      if (error.status === 412) await showConflict(mine).catch(showError);
       else showError(error);
-      // Not on the button, where a second Enter would overwrite.
-      value.area.focus();
     }
-    submit.disabled = false;
+  };
+  // Save only ever replaces what the editor was opened on, however often it is pressed.
+  const onsubmit = (event) => {
+    event.preventDefault();
+    outcome.run(() => replace(base));
   };
   const onkeydown = (event) =>
     event.key === "Enter" && (event.ctrlKey || event.metaKey) && !event.repeat && form.requestSubmit();
   const actions = h(
     "div.actions",
     button("Cancel", () => dialog.close()),
-    submit,
+    h("button.primary", "Save"),
   );
   const form = h(
     "form",
     { onsubmit },
     h("div.subject", subject),
     value.area,
+    value.hint,
     h("div.fields", value.notation, after),
-    outcome,
+    outcome.element,
     actions,
   );
   // Not as `onkeydown`, where a result of false would swallow the key.
   form.addEventListener("keydown", onkeydown);
   const dialog = openDialog(title, form);
   dialog.classList.add("editor");
+  return () => {
+    answer = null;
+    outcome.element.replaceChildren();
+  };
 }

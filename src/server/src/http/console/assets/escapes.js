@@ -58,7 +58,7 @@ export function showBytes(bytes, { multiline = false, bytesMax = 300 } = {}) {
 /** The same for text that a client chose, such as its name. */
 export const showText = (text) => showBytes(fromText(text));
 
-/** Whether a text field would show these bytes, and give them back unchanged. */
+/** Whether these bytes are shown without any escape. */
 export const isPlainText = (bytes) => runs(bytes, true).length === 1;
 
 /** Returns bytes as text for a field, which `unescapeBytes` reads. */

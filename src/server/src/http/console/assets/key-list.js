@@ -1,6 +1,6 @@
 // The list of folders and keys under a prefix.
 
-import { h } from "./dom.js";
+import { h, identified } from "./dom.js";
 import { showBytes } from "./escapes.js";
 import { Feed } from "./feed.js";
 import { count, plural, size, timeLeft } from "./format.js";
@@ -91,7 +91,7 @@ export function keyList(scope, { signal, status, me }) {
       h(
         "ul.rows",
         { onkeydown: moveFocus },
-        rows.map((row) => h("li", rowLink(row, parent, selected, totals))),
+        rows.map((row) => identified(row.folder ?? row.key, h("li", rowLink(row, parent, selected, totals)))),
       ),
       !rows.length && !next && empty(none),
       next &&

@@ -1,12 +1,13 @@
 // One key: its type, TTL, revision and content, kept up to date.
 
 import { COLLECTIONS, GROUP_COLUMNS } from "./collections.js";
-import { h } from "./dom.js";
+import { h, identified } from "./dom.js";
+import { isEphemeral } from "./ephemeral.js";
 import { showBytes } from "./escapes.js";
 import { Feed } from "./feed.js";
 import { count, NONE, size, timeLeft } from "./format.js";
 import { Key } from "./key.js";
-import { deleteKey, downloadValue, editElement, editString, removeElement } from "./key-actions.js";
+import { deleteKey, downloadValue, editElement, editListElement, editString, removeElement } from "./key-actions.js";
 import { keyHref, typeTag } from "./key-list.js";
 import { panel } from "./panel.js";
 import { readConsistency, staleNote } from "./quorum.js";
@@ -21,6 +22,8 @@ async function load(key, at, previous) {
   if (previous?.version === version && previous.consistency === consistency) return previous;
   const found = await key.read();
   const collection = COLLECTIONS[found.type];
+  // A key can be readable when a listing is not, which needs all shards and another permission.
+  found.isEphemeral = found.type !== "none" && (await isEphemeral(key).catch(() => null));
   if (found.value?.startsWith("HYLL")) {
     // Any string may begin like a HyperLogLog.
     found.distinct = await key
@@ -37,16 +40,18 @@ async function load(key, at, previous) {
 }
 
 function collectionView(key, found, at, onChange) {
-  const { columns, edit, remove } = COLLECTIONS[found.type];
+  const { columns, edit, inPlace, remove } = COLLECTIONS[found.type];
   const small = { class: "small quiet" };
   const actions = (row) => [
     edit && button("Edit", () => editElement(key, found.type, row, onChange), small),
+    inPlace && button("Edit", () => editListElement(key, row, onChange), small),
     remove && button("Remove", () => removeElement(key, found.type, row, onChange), small),
   ];
-  const actionColumn = edit || remove ? [["", actions, "number"]] : [];
+  const actionColumn = edit || inPlace || remove ? [["", actions, "number"]] : [];
+  const identify = (row) => `${found.type} ${row.name ?? row.id ?? row.value}`;
   const pageLink = (to, label) => h("a", { href: hrefWith({ at: to }) }, label);
   return [
-    table([...columns, ...actionColumn], found.rows, "There are no elements on this page."),
+    table([...columns, ...actionColumn], found.rows, "There are no elements on this page.", identify),
     h(
       "div.pager",
       at !== null && pageLink(null, "First page"),
@@ -56,10 +61,11 @@ function collectionView(key, found, at, onChange) {
   ];
 }
 
-function keyFacts({ type, expiresAtMs, revision, length, elements, distinct, shard }) {
+function keyFacts({ type, expiresAtMs, isEphemeral, revision, length, elements, distinct, shard }) {
   return facts([
     ["Type", typeTag(type)],
     ["TTL", expiresAtMs === null ? "none" : timeLeft(expiresAtMs)],
+    isEphemeral !== false && ["Ephemeral", isEphemeral ? "ends with its session" : "unknown"],
     ["Revision", revision ?? NONE],
     ["Size", size(length)],
     elements !== undefined && ["Elements", count(elements)],
@@ -87,10 +93,11 @@ export function keyView({ db, name, at }, { signal, status }, onWrite) {
         empty("There is no such key. It may have expired, or been deleted or evicted."),
       ];
     const isString = found.type === "string";
+    const action = (label, ...rest) => identified(label, button(label, ...rest));
     const actions = key.hasUrl && [
-      isString && found.value.length === found.length && button("Edit", () => editString(key, found, onChange)),
-      isString && button("Download", () => downloadValue(new Key(db, name, found.consistency))),
-      button("Delete", () => deleteKey(key, found, onChange), { class: "danger" }),
+      isString && found.value.length === found.length && action("Edit", () => editString(key, found, onChange)),
+      isString && action("Download", () => downloadValue(new Key(db, name, found.consistency))),
+      action("Delete", () => deleteKey(key, found, onChange), { class: "danger" }),
     ];
     return [
       h("div", staleNote(found.consistency)),

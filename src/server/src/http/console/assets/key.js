@@ -1,19 +1,12 @@
-// Reads and writes one key. A write names what it replaces, and fails with 412 if something else is there.
+// Reads one key.
 
-import { ApiError, request } from "./api.js";
-import { fromArray, fromWord, toArray, toBase64, toWord } from "./bytes.js";
+import { request } from "./api.js";
+import { fromArray, fromWord, toBase64, toWord } from "./bytes.js";
 
 /** Of a longer string, only the beginning is loaded. */
 export const VALUE_BYTES_MAX = 256 * 1024;
 const KEY_BYTES_MAX = 1024;
 const DOWNLOAD_TIMEOUT_MS = 120_000;
-
-/** Commands take no If-Match, but a script runs atomically. */
-const IF_UNCHANGED = `
-local found = redis.call(ARGV[1], KEYS[1], ARGV[2])
-if (found and '=' .. found or '') ~= ARGV[3] then return 0 end
-redis.call(ARGV[4], KEYS[1], unpack(ARGV, 5))
-return 1`;
 
 const readBytes = async (response) => fromArray(new Uint8Array(await response.arrayBuffer()));
 const deadline = (ttlMs) => (ttlMs === null || ttlMs < 0 ? null : Date.now() + Number(ttlMs));
@@ -33,28 +26,31 @@ export class Key {
     return toWord(this.name);
   }
 
-  #command(words, consistency) {
-    const headers = { "content-type": "application/json" };
+  command(words, query, headers = {}) {
     return request("/v1/command", {
       method: "POST",
-      query: { db: this.db, consistency },
-      headers,
+      query: { db: this.db, ...query },
+      headers: { "content-type": "application/json", ...headers },
       body: JSON.stringify(words),
     });
   }
 
-  #request(options, query, read = readBytes) {
+  request(options, query, read = readBytes) {
     return request("/v1/kv", { ...options, query: { key64: toBase64(this.name), db: this.db, ...query } }, read);
   }
 
   /** Runs a command that changes nothing. */
   async query(...words) {
-    return (await this.#command(words, this.consistency)).body.result;
+    return (await this.command(words, { consistency: this.consistency })).body.result;
   }
 
-  /** Returns `{type, shard, revision, expiresAtMs}` and, for a string, `{value, length}`. A missing key's type is none. */
+  async exists() {
+    return (await this.query("EXISTS", this.word)) === 1;
+  }
+
+  /** Returns `{type, shard, revision, expiresAtMs}` and, for a string, `{value, length}`. The type may be none. */
   async read() {
-    const { headers, body } = await this.#command(["TYPE", this.word], this.consistency);
+    const { headers, body } = await this.command(["TYPE", this.word], { consistency: this.consistency });
     const found = { type: body.result, shard: headers.get("steadfast-shard"), revision: null, expiresAtMs: null };
     if (found.type === "none") return found;
     if (found.type === "string") return { ...found, ...(await this.#readString()) };
@@ -69,7 +65,7 @@ export class Key {
       return { length, value: await beginning(), expiresAtMs: deadline(await this.query("PTTL", this.word)) };
     const isWhole = length <= VALUE_BYTES_MAX;
     try {
-      const { headers, body } = await this.#request(
+      const { headers, body } = await this.request(
         { method: isWhole ? "GET" : "HEAD" },
         { consistency: this.consistency },
       );
@@ -88,32 +84,6 @@ export class Key {
 
   async download() {
     const options = { signal: AbortSignal.timeout(DOWNLOAD_TIMEOUT_MS) };
-    return (await this.#request(options, { consistency: this.consistency }, (response) => response.blob())).body;
-  }
-
-  /** With a revision of null, the key must not exist. */
-  put(value, revision, ttl) {
-    const condition = revision === null ? { "if-none-match": "*" } : { "if-match": `"${revision}"` };
-    return this.#request({ method: "PUT", headers: condition, body: toArray(value) }, { ttl });
-  }
-
-  /** With a revision of null, whatever is there. */
-  delete(revision) {
-    return this.#request({ method: "DELETE", headers: revision === null ? {} : { "if-match": `"${revision}"` } });
-  }
-
-  /** Changes a collection. The command is given without the key. */
-  change([command, ...rest]) {
-    return this.#command([command, this.word, ...rest], null);
-  }
-
-  /**
-   * The same if `read`, a command and an element, still returns `expected`. The key's revision would not do: other
-   * elements of a busy collection change all the time.
-   */
-  async changeIf(read, expected, command) {
-    const check = [...read, toWord(expected === null ? "" : `=${expected}`)];
-    const { body } = await this.#command(["EVAL", IF_UNCHANGED, 1, this.word, ...check, ...command], null);
-    if (body.result === 0) throw new ApiError({ status: 412, code: "precondition-failed", detail: "it has changed" });
+    return (await this.request(options, { consistency: this.consistency }, (response) => response.blob())).body;
   }
 }

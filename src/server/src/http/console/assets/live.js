@@ -86,7 +86,7 @@ export function liveChanges({ db, prefix }, signal, onChanges) {
       if (!isFinal) later(POLL_MS, signal, connect);
     });
   const draw = () => {
-    if (!isDrawn) patch(body, table(COLUMNS, changes, "No changes yet."));
+    if (!isDrawn) patch(body, table(COLUMNS, changes, "No changes yet.", (change) => change));
     isDrawn = true;
     later(DRAW_MS, signal, draw);
   };

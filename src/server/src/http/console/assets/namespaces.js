@@ -6,14 +6,19 @@ import { h } from "./dom.js";
 import { showText } from "./escapes.js";
 import { Feed } from "./feed.js";
 import { count, duration, NONE, percent, size } from "./format.js";
-import { askEachNode, missingNote, sum, unledNote } from "./nodes.js";
+import { askEachNode, leadersGap, sum } from "./nodes.js";
 import { adminsOnly, panel } from "./panel.js";
 import { bytesParams, href } from "./route.js";
-import { bar, prose, table } from "./widgets.js";
+import { bar, note, prose, table } from "./widgets.js";
 
 const NEARLY_FULL = 0.9;
 
-function usage({ bytes, quota_bytes: quota }) {
+/** A sum that lacks some nodes or shards is only a lower bound, and says nothing if it is zero. */
+const atLeast = (total, format) => (total ? `at least ${format(total)}` : "unknown");
+const counted = (field) => (it) => (it.isPartial ? atLeast(it[field], count) : count(it[field]));
+
+function usage({ bytes, quota_bytes: quota, isPartial }) {
+  if (isPartial) return [atLeast(bytes, size), h("small", quota ? ` of ${size(quota)}` : " without a quota")];
   if (!quota) return [size(bytes), h("small", " without a quota")];
   const ratio = bytes / quota;
   return h(
@@ -32,9 +37,9 @@ const COLUMNS = [
     "extra",
   ],
   ["Memory", usage, "wide"],
-  ["Keys", (it) => count(it.keys), "number"],
+  ["Keys", counted("keys"), "number"],
   ["Hit ratio", (it) => percent(it.hits + it.misses ? it.hits / (it.hits + it.misses) : null), "number"],
-  ["Evicted", (it) => count(it.evicted), "number"],
+  ["Evicted", counted("evicted"), "number"],
   ["Policy", (it) => it.policy ?? NONE],
   ["Default TTL", (it) => duration(it.default_ttl_ms), "number"],
   ["Value limit", (it) => size(it.max_value_bytes), "number"],
@@ -45,12 +50,13 @@ async function load(status) {
     get("/v1/namespaces"),
     askEachNode(status, "/v1/cache"),
   ]);
+  const gap = leadersGap(status, missing);
   const rows = Object.entries(namespaces).map(([name, settings]) => {
     const stats = answers.map((answer) => answer.namespaces[name]);
     const totals = ["keys", "bytes", "hits", "misses", "evicted"].map((field) => [field, sum(stats, field)]);
-    return { name, ...settings, ...Object.fromEntries(totals) };
+    return { name, ...settings, ...Object.fromEntries(totals), isPartial: gap !== null };
   });
-  return { rows, missing };
+  return { rows, gap };
 }
 
 export function namespacesPage({ signal, status, me }) {
@@ -58,9 +64,6 @@ export function namespacesPage({ signal, status, me }) {
   const none = prose(
     "There are no namespaces. `steadfast namespace set` gives a prefix its own quota, eviction policy and default TTL.",
   );
-  const render = ({ rows, missing }) => [
-    h("div", unledNote(status) || missingNote(missing)),
-    table(COLUMNS, rows, none),
-  ];
+  const render = ({ rows, gap }) => [h("div", gap && note("warn", gap)), table(COLUMNS, rows, none, (it) => it.name)];
   return { element: panel("Namespaces", new Feed(signal, () => load(status)), render).element };
 }

@@ -29,10 +29,14 @@ export const gather = (answers, field) =>
 
 export const sum = (items, field) => items.reduce((total, item) => total + (item?.[field] ?? 0), 0);
 
-export const missingNote = (missing) =>
-  0 < missing.length && note("warn", `No answer from ${nodeNames(missing)}, so this is incomplete.`);
+const missingText = (missing) => `No answer from ${nodeNames(missing)}, so this is incomplete.`;
 
-/** For figures that only the leaders of shards report. */
-export const unledNote = (status) =>
-  status.data.verdict === "unavailable" &&
-  note("warn", "Shards without a leader may be left out, so this is incomplete.");
+export const missingNote = (missing) => 0 < missing.length && note("warn", missingText(missing));
+
+/** For figures that only the leaders of shards report. Returns why some may be left out, or else null. */
+export function leadersGap(status, missing) {
+  const { verdict, shards } = status.data;
+  if (verdict === "unavailable" || shards.some((shard) => !shard.leader))
+    return "Shards without a leader may be left out, so this is incomplete.";
+  return missing.length ? missingText(missing) : null;
+}

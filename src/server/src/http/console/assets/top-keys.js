@@ -5,10 +5,10 @@ import { h } from "./dom.js";
 import { showBytes } from "./escapes.js";
 import { Feed } from "./feed.js";
 import { size } from "./format.js";
-import { askEachNode, gather, missingNote, unledNote } from "./nodes.js";
+import { askEachNode, gather, leadersGap } from "./nodes.js";
 import { adminsOnly, panel } from "./panel.js";
 import { bytesParams, href } from "./route.js";
-import { bar, button, table } from "./widgets.js";
+import { bar, button, note, table } from "./widgets.js";
 
 const ROWS_MAX = 50;
 const SCAN_TIMEOUT_MS = 60_000;
@@ -17,15 +17,13 @@ const SCAN_TIMEOUT_MS = 60_000;
 export function topKeysPage({ signal, status, me }, by) {
   const title = by === "bytes" ? "Big keys" : "Hot keys";
   if (!me.admin) return adminsOnly(title, me);
-  const load = () =>
-    askEachNode(
-      status,
-      "/v1/cache/keys",
-      () => ({ by, limit: ROWS_MAX }),
-      AbortSignal.any([signal, AbortSignal.timeout(SCAN_TIMEOUT_MS)]),
-    );
+  const load = async () => {
+    const deadline = AbortSignal.any([signal, AbortSignal.timeout(SCAN_TIMEOUT_MS)]);
+    const { answers, missing } = await askEachNode(status, "/v1/cache/keys", () => ({ by, limit: ROWS_MAX }), deadline);
+    return { answers, gap: leadersGap(status, missing) };
+  };
   const feed = new Feed(signal, load, { everyMs: null });
-  const render = ({ answers, missing }) => {
+  const render = ({ answers, gap }) => {
     const all = gather(answers, "keys").map((it) => ({ ...it, uses: Math.max(it.recent_uses, it.uses) }));
     const ranked = all.filter((it) => 0 < it[by]);
     const keys = ranked.sort((a, b) => b[by] - a[by] || b.bytes - a.bytes).slice(0, ROWS_MAX);
@@ -40,7 +38,9 @@ export function topKeysPage({ signal, status, me }, by) {
       ["Relative", (it) => bar([[it[by] / keys[0][by], "first"]]), "extra"],
     ];
     const none = by === "bytes" ? "There are no keys." : "No key was read or written in the last minute.";
-    return [h("div", unledNote(status) || missingNote(missing)), table(columns.filter(Boolean), keys, none)];
+    const whenEmpty = gap ? `The ${title.toLowerCase()} are unknown.` : none;
+    const identify = (it) => `${it.db} ${keyOf(it)}`;
+    return [h("div", gap && note("warn", gap)), table(columns.filter(Boolean), keys, whenEmpty, identify)];
   };
   const rescan = button("Scan again", async () => {
     rescan.disabled = true;

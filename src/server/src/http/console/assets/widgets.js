@@ -1,6 +1,6 @@
 // Small pieces that several pages show. A state always has a shape or a word, and never only a colour.
 
-import { h, svg } from "./dom.js";
+import { h, identified, svg } from "./dom.js";
 import { NONE } from "./format.js";
 import { hrefWith } from "./route.js";
 
@@ -58,9 +58,10 @@ export function commandLine(text) {
 
 /**
  * A column is `[heading, cell(row), classes]`. The class `number` aligns right, `wide` takes the spare width, and
- * `extra` is hidden on narrow screens, where each row is a block of labelled values.
+ * `extra` is hidden on narrow screens, where each row is a block of labelled values. Rows with controls need
+ * `identify(row)`, which keeps the focus on its row when others come and go.
  */
-export function table(columns, rows, whenEmpty) {
+export function table(columns, rows, whenEmpty, identify = () => undefined) {
   if (!rows.length) return empty(whenEmpty);
   const head = h(
     "tr",
@@ -70,12 +71,8 @@ export function table(columns, rows, whenEmpty) {
     const content = cell(row);
     return h("td", { class: content === NONE ? `${classes} muted extra` : classes, "data-label": heading }, content);
   };
-  const body = rows.map((row) =>
-    h(
-      "tr",
-      columns.map((column) => toCell(row, column)),
-    ),
-  );
+  const toCells = (row) => columns.map((column) => toCell(row, column));
+  const body = rows.map((row) => identified(identify(row), h("tr", toCells(row))));
   return h("div.scroll", h("table.records", h("thead", head), h("tbody", body)));
 }
 
@@ -111,6 +108,13 @@ export const field = (label, control) => h("label.field", h("span", label), cont
 /** Opens a modal dialog, which is removed when it closes. */
 export function openDialog(title, ...content) {
   const dialog = h("dialog", { "aria-label": title, onclose: () => dialog.remove() }, h("h2", title), content);
+  // The second half of a double click was aimed at what was there before the first.
+  const ignoreRepeat = (event) => {
+    if (event.detail < 2 || !event.target.closest("button")) return;
+    event.preventDefault();
+    event.stopPropagation();
+  };
+  dialog.addEventListener("click", ignoreRepeat, { capture: true });
   document.body.append(dialog);
   dialog.showModal();
   return dialog;
