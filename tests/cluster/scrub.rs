@@ -46,7 +46,7 @@ fn damaged_snapshot_and_log_are_found_and_replaced_before_a_restart() {
     damage_marker_below(&data.join("log"));
     wait_for("damaged_logs");
     eventually("the damaged segment is no longer needed", || {
-        node.log_output().contains("the damaged part of the log is gone").then_some(())
+        node.log_output().contains("snapshots have replaced the retired part of the log").then_some(())
     });
     assert_eq!(node.metric("steadfast_scrub_divergences_total"), 0);
     cluster.nodes[1].kill();

@@ -7,7 +7,7 @@ use super::{RepoFile, assert_no_violations, files_with_suffix, is_identifier_cha
 /// The top-level modules of a crate, from the bottom up. Each may use only those before it.
 const LAYERS: &[(&str, &str)] = &[
     ("raft/src/", "replica node routing"),
-    ("raft/cluster/src/", "placement status scrub membership bootstrap"),
+    ("raft/cluster/src/", "placement status erasure scrub membership bootstrap"),
     ("raft/io/src/", "wal snapshot transport"),
     (
         "raft/state/src/",

@@ -202,6 +202,7 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     let snapshot = client.snapshot(1).await?;
     println!("shard 1: {}, on disk up to entry {}", hash.hash, snapshot.index);
     client.snapshot_with_progress(1, |progress| println!("{progress}")).await?;
+    client.snapshot_and_erase(1, |progress| println!("{progress}")).await?;
     if let Some(leader) = view.shards.iter().find(|shard| shard.id == 1).and_then(|it| it.leader) {
         println!("led by {}", client.transfer_leader(1, leader).await?.leader);
     }

@@ -10,14 +10,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use super::tail::WalSegmentAppender;
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Erasure {
-    /// It serves the requests up to this one. Later ones wait, so that they cannot fill a log that does not shrink.
-    request: u64,
-    has_retired_segments: bool,
-}
+use super::tail::{Erasure, WalSegmentAppender};
 
 impl WalSegmentAppender {
     /// Takes the next step of an erasure, if one is requested and the step is possible.

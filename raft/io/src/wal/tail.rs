@@ -14,7 +14,6 @@ use super::WalConfig;
 use super::archive::WalContents;
 use super::batch::{HEAD_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader};
 use super::collector::{EntryCollector, KeptEntries};
-use super::erasure::Erasure;
 use super::group_cache::lock_or_panic;
 use super::index::WalPosition;
 use super::record::{STATE_BYTES_MAX, WalRecord};
@@ -54,6 +53,14 @@ pub(super) struct WalSegmentAppender {
     pub(super) retired_through: Option<SegmentId>,
     pub(super) erasure: Option<Erasure>,
     pub(super) collector: EntryCollector,
+}
+
+/// An [erasure](super::erasure) that has begun.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Erasure {
+    /// It serves the requests up to this one. Later ones wait, so that they cannot fill a log that does not shrink.
+    pub(super) request: u64,
+    pub(super) has_retired_segments: bool,
 }
 
 impl WalSegmentAppender {
