@@ -143,8 +143,45 @@ fn a_user_who_may_not_scan_learns_no_names() {
         assert_eq!(get(target), 403, "{target}");
     }
     assert_eq!(client.run_command("AUTH web password"), "OK");
-    let reply = client.run_command("CLIENT TRACKING ON BCAST");
-    assert!(reply.contains("NOPERM"), "{reply}");
+    for command in ["RANDOMKEY", "EVAL return(redis.call(ARGV[1])) 0 RANDOMKEY", "CLIENT TRACKING ON BCAST"] {
+        let reply = client.run_command(command);
+        assert!(reply.contains("NOPERM"), "{command}: {reply}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_namespace_holds_in_all_databases_also_after_a_restore() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    let restored = crate::backup::start_cluster_of_one(&mut cluster, "");
+    expect(&cluster, 0, "steadfast namespace set shop --prefix shop/ --max-value 5B; steadfast backup -f all", (0, ""));
+    expect(&cluster, restored, "steadfast restore all", (0, ""));
+    for node in [0, restored] {
+        expect(&cluster, node, "! steadfast --db 1 put shop/a too-long", (0, "at most 5 bytes"));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_without_settings_has_a_memory_limit() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 1);
+    let [port, ..] = open_redis_ports(&mut cluster);
+    let info = RedisTextClient::connect(port).run_command("INFO memory");
+    let bytes = info.lines().find_map(|line| line.strip_prefix("maxmemory:")).expect("INFO has it");
+    assert_ne!(bytes.trim(), "0");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_snapshot_on_request_erases_deleted_values_from_the_disk() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
+    let files_with_card = "grep --recursive --files-with-matches --text 4111-qzkx n1";
+    expect(&cluster, 0, "steadfast put card 4111-qzkx && steadfast put other kept", (0, ""));
+    expect(&cluster, 0, "steadfast shard snapshot 1 && steadfast shard snapshot 2", (0, ""));
+    expect(&cluster, 0, &format!("steadfast put card 4111-qzkx && sleep 1 && {files_with_card}"), (0, "log"));
+    expect(&cluster, 0, "steadfast del card && sleep 1 && steadfast shard snapshot 1", (0, ""));
+    expect(&cluster, 0, files_with_card, (1, ""));
+    expect(&cluster, 0, "steadfast get other", (0, "kept"));
 }
 
 /// A Redis that ends with the test.
@@ -227,6 +264,8 @@ fn a_standby_is_promoted_only_once_its_source_is_silent() {
     let mut stream = stream.arg(format!("http://{}", source.nodes[standby].http)).spawn().expect("it starts");
     let has_copy = || source.nodes[standby].responds_ok("/v1/kv/invoice?consistency=stale");
     eventually("the standby has a copy", || has_copy().then_some(()));
+    expect(&source, standby, "steadfast get invoice", (9, "serves only stale reads"));
+    assert!(!source.nodes[standby].responds_ok("/v1/kv/invoice?consistency=stale&max_staleness=1ms"));
     eventually("it is refused", || {
         let (code, said) = crate::shell::run(&source, standby, "steadfast cluster promote");
         assert_eq!(code, 9, "{said}");

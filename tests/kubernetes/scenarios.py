@@ -454,7 +454,7 @@ def standby(it: Deployment) -> None:
     it.helm("replicas=1 stream.to=http://standby:7301 stream.standbyTokenSecret=standby stream.every=500ms")
     for key in "first", "second":
         await_condition("a write", lambda: it.ask_service("PUT", f"/v1/kv/{key}") is not None)
-        await_condition(f"the {key} key at the standby", lambda: second.ask_service("GET", f"/v1/kv/{key}") == b"value")
+        await_condition(f"the {key} key at the standby", lambda: second.ask_service("GET", f"/v1/kv/{key}?consistency=stale") == b"value")
     it.run("helm uninstall standby")
 
 

@@ -49,6 +49,10 @@ def contents(*ports: int) -> Contents:
     found: Contents = {}
     for port in ports:
         with Client(port) as client:
+            # A copy serves only clients that accept stale data. A Redis outside a cluster refuses the command.
+            client.pipeline([["READONLY"]])
+            # With a watched key, reads still go to the leaders. A node of a cluster may not have its slot.
+            client.pipeline([["WATCH", "unused"]])
             for db in range(16):
                 if client.pipeline([["SELECT", db]]) == ["OK"]:
                     found |= {(db, key): (read_value(client, key), client.ask("PEXPIRETIME", key)) for key in client.ask("KEYS", "*")}
@@ -79,3 +83,9 @@ def await_equal(expected: Callable[[], Contents], found: Callable[[], Contents])
         shown = "".join(f"\n{key}\n  expected {one.get(key)!r:.600}\n  found    {other.get(key)!r:.600}" for key in differing[:5])
         assert time.monotonic() < deadline, f"{len(differing)} of {len(one)} keys differ:{shown}"
         time.sleep(0.5)
+
+
+def ask_copy(port: int, *words: object) -> Any:
+    """Returns the reply to a read at a cluster that follows another store."""
+    with Client(port) as client:
+        return client.pipeline([["READONLY"], words])[1]

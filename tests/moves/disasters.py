@@ -316,6 +316,7 @@ def shards_that_come_whole(bed: Testbed) -> None:
     first.start(1)
     await_condition("the first cluster", lambda: reply_of(redis_port(first), "SET", "zz", 1) == "OK")
     with Client(redis_port(standby)) as client:
+        client.ask("READONLY")
         while client.ask("EXISTS", "zz") == 0:
             stream.expect_running()
             assert client.ask("EXISTS", "z0", "z5000", "z9999") == 3

@@ -9,7 +9,7 @@ import install
 import references
 from testbed import PASSWORD, Testbed, kill_a_leader, redis_port, split_a_shard
 from catalog import APPS, Workspace
-from contents import Contents, await_equal, contents
+from contents import Contents, ask_copy, await_equal, contents
 from launcher import HOST, MASTER_NAME, Cluster, Server, await_condition
 from production import CUT_OVER
 from queues import Queue
@@ -162,7 +162,7 @@ def refusals(bed: Testbed) -> None:
     bed.expect(ours, ["cluster", "promote"], 9, "--cut-over")
     restart(redis)
     replicator.expect_end(9, "--resync")
-    assert reply_of(redis_port(ours), "GET", "kept") == "1", "a source that came back empty has emptied the copy"
+    assert ask_copy(redis_port(ours), "GET", "kept") == "1", "a source that came back empty has emptied the copy"
 
     with Client(redis.port) as client:
         client.pipeline([["SET", number, "x" * 100_000] for number in range(500)])
@@ -196,7 +196,7 @@ def cut_over_after_stop(bed: Testbed) -> None:
     replicator.process.kill()
     # Clients take a while to move.
     bed.expect(ours, ["follow", bed.url(redis.port), *CUT_OVER, "--switch", "sleep 1"], 0, "paused")
-    assert reply_of(redis_port(ours), "GET", "kept") == "1"
+    assert ask_copy(redis_port(ours), "GET", "kept") == "1"
     assert "NOREPLICAS" in reply_of(redis.port, "SET", "late", 1)
 
 

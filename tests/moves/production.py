@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 
 import references
-from contents import await_equal, contents, fields
+from contents import ask_copy, await_equal, contents, fields
 from launcher import HOST, MASTER_NAME, Cluster, Server, await_condition
 from resp import LOGINS, Client, Login, ask, reply_of
 from testbed import Testbed, Tool, is_handshake, redis_port
@@ -233,7 +233,7 @@ def large_script(bed: Testbed) -> None:
     port = bed.relay(lambda: ours.ports(1)["http"], sees=sent.extend)
     bed.start_program("follow", *ours.command("follow", bed.url(redis.port), endpoint=f"http://{HOST}:{port}")).await_words("following:")
     ask(redis.port, "EVAL", "for n = 1, 300000 do redis.call('SET', n, 1) end", 0)
-    await_condition("the keys", lambda: reply_of(redis_port(ours), "DBSIZE") == 300_000)
+    await_condition("the keys", lambda: ask_copy(redis_port(ours), "DBSIZE") == 300_000)
     assert re.search(rb"/v1/follow\?timeout=(30s|29\d+ms)", sent)
 
 

@@ -8,7 +8,7 @@ import subprocess
 import time
 
 import references
-from contents import contents
+from contents import ask_copy, contents
 from launcher import HOST, MASTER_NAME, await_condition
 from production import CUT_OVER, follow, info
 from resp import LOGINS, Client, Login, ask, reply_of
@@ -121,7 +121,7 @@ def redis_is_gone(bed: Testbed) -> None:
     ours, redis = bed.cluster(1, 1), bed.redis()
     replicator = follow(bed, ours, bed.url(redis.port))
     ask(redis.port, "SET", "orders", 7)
-    await_condition("the copy", lambda: reply_of(redis_port(ours), "GET", "orders") == "7")
+    await_condition("the copy", lambda: ask_copy(redis_port(ours), "GET", "orders") == "7")
     redis.kill()
     killed_at = time.monotonic()
     bed.expect(ours, ["cluster", "promote"], 9, "--force")

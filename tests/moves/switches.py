@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from contents import contents
+from contents import ask_copy, contents
 from disasters import fill, start_standby
 from from_redis import LIBRARY
 from launcher import HOST, Cluster, await_condition
@@ -146,8 +146,8 @@ def clients_of_the_former_source(bed: Testbed) -> None:
         await_condition("the worker", lambda: "blocked_clients:1" in ask(redis_port(source), "INFO", "clients"))
         bed.expect(source, cut_over(standby.endpoints()))
         assert "READONLY" in popped.result()[0]
-    assert "leader" not in str(ask(redis_port(source), "LOCKLIST"))
-    assert ask(redis_port(source), "EXISTS", *members) == 0
+    assert "leader" not in str(ask_copy(redis_port(source), "LOCKLIST"))
+    assert ask_copy(redis_port(source), "EXISTS", *members) == 0
     for change in ["FUNCTION", "LOAD", LIBRARY], ["ACL", "SETUSER", "web"], ["CONFIG", "SET", "notify-keyspace-events", "xE"]:
         assert "READONLY" in reply_of(redis_port(source), *change), change
 

@@ -205,7 +205,7 @@ async fn check_evicts_nothing(
         return Ok(());
     }
     let mut bytes = 0;
-    for db in 0..if prefix.is_empty() { DATABASES } else { 1 } {
+    for db in 0..if prefix.is_empty() || before.is_none_or(|it| it.all_databases) { DATABASES } else { 1 } {
         let totals = async |endpoint: &str| client.prefix_totals(endpoint, db, prefix.as_bytes()).await;
         let (views, _silent) = query_all_nodes(client, &totals).await?;
         bytes += views.iter().flat_map(|it| &it.prefixes).map(|it| it.bytes).sum::<u64>();

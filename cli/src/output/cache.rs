@@ -146,7 +146,8 @@ pub(super) fn namespace_table(view: &NamespacesView, style: TerminalStyle) -> St
             it.max_value_bytes.map(format_exact_size),
         ];
         let settings = settings.map(|setting| setting.unwrap_or_else(|| "-".to_owned()));
-        [name.clone(), it.prefix.clone()].into_iter().chain(settings).collect()
+        let scope = if it.covers_all_databases() { "" } else { " in database 0" };
+        [name.clone(), format!("{}{scope}", it.prefix)].into_iter().chain(settings).collect()
     });
     let header = ["NAMESPACE", "PREFIX", "QUOTA", "POLICY", "DEFAULT TTL", "MAX VALUE"];
     table_fitted_to_width(&header, rows.collect(), &[], style)

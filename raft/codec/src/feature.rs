@@ -37,6 +37,8 @@ features! {
     AutoShardsAtBootstrap: V0_7,
     /// A listing can leave out ephemeral keys.
     ListsOfLastingKeys: V0_7,
+    /// A namespace can cover all databases.
+    NamespacesInAllDatabases: V0_7,
     /// Published messages are numbered, so that they can be sent to a node again.
     NumberedMessages: V0_7,
 }

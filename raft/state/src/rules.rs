@@ -188,6 +188,9 @@ rules! {
         EvictionSamplesByBytes,
         /// A restored key without a deadline gets none. Before, it got its namespace's default TTL.
         RestoredKeysKeepDeadlines,
+        /// A cordon that is raised refuses reads too, and a snapshot can say so, or that a namespace covers all
+        /// databases. Before, a cordon refused only writes.
+        CordonRefusesReads,
     ],
 }
 

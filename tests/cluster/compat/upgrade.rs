@@ -120,7 +120,11 @@ fn command_of_the_previous_release_backs_up_and_restores_this_build() {
     for round in ["old", "new"] {
         writer.write_round(&mut client, round);
     }
-    let expected = contents::without_cluster_state(contents::read_contents(&mut client, &writer.logins));
+    let mut expected = contents::without_cluster_state(contents::read_contents(&mut client, &writer.logins));
+    // That command knows only namespaces in database 0.
+    for namespace in expected.get_mut("namespaces").and_then(|it| it.as_array_mut()).expect("it is a list") {
+        assert!(namespace[1].as_object_mut().and_then(|it| it.remove("all_databases")).is_some());
+    }
     client.run_cli(&format!("backup -f {}", file.display()));
     drop(source);
 

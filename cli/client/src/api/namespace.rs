@@ -51,6 +51,17 @@ pub struct NamespaceView {
     pub default_ttl_ms: Option<u64>,
     /// The maximum size of a string or collection.
     pub max_value_bytes: Option<u64>,
+    /// Whether the prefix holds in all databases. A namespace from before 0.7 has only keys of database 0, unless its
+    /// prefix is `*`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_databases: bool,
+}
+
+impl NamespaceView {
+    /// Whether keys of every database can belong to the namespace.
+    pub fn covers_all_databases(&self) -> bool {
+        self.all_databases || self.prefix == "*"
+    }
 }
 
 /// A namespace's statistics. Sum over all nodes for cluster totals.

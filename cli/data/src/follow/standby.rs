@@ -304,7 +304,8 @@ async fn batches_of<'a>(
 
 async fn replay_file(replayer: &mut Replayer, mut file: File, checked: &CheckedBackup) -> Result<(), StandbyError> {
     if checked.has_settings {
-        replayer.replace_settings(settings_of(checked)?).await?;
+        let release = replayer.cluster.check_release().await?;
+        replayer.replace_settings(settings_of(checked, release)?).await?;
     }
     let mut batches = batches_of(replayer, file.try_clone()?, checked).await?;
     let staged = position_of(&replayer.checkpoint).staged;

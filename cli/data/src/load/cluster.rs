@@ -5,12 +5,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_backup::annex::namespaces_of;
 use steadfast_backup::reader::CheckedBackup;
 use steadfast_cli::command::CliError;
 use steadfast_client::api::problem::code;
 use steadfast_client::exit::Exit;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::Decode;
+use steadfast_codec::Feature;
 use steadfast_codec::limits::TIMEOUT_MAX;
 use steadfast_codec::types::ReleaseVersion;
 use steadfast_service::admin::follow::{FollowRequest, NodeMemoryParts};
@@ -254,7 +256,6 @@ impl TargetCluster {
     }
 }
 
-/// Whether a request has failed because some node's release lacks it.
 /// Explains [`LoadError::OldRelease`].
 pub(crate) fn old_release_error() -> CliError {
     let (previous, latest) = (ReleaseVersion::PREVIOUS, ReleaseVersion::LATEST);
@@ -264,11 +265,19 @@ pub(crate) fn old_release_error() -> CliError {
     }
 }
 
-/// Returns the settings that a backup holds.
-pub(crate) fn settings_of(backup: &CheckedBackup) -> Result<ClusterSettings, LoadError> {
+/// Returns the settings that a backup holds, as far as a cluster of that `release` has them.
+pub(crate) fn settings_of(backup: &CheckedBackup, release: ReleaseVersion) -> Result<ClusterSettings, LoadError> {
+    let mut namespaces = namespaces_of(&backup.meta).map_err(|error| LoadError::Unreadable(error.to_string()))?;
+    if !release.has(Feature::NamespacesInAllDatabases) {
+        namespaces = namespaces.in_all_databases(|_| false);
+    }
     let flags = backup.annex.notify_letters.as_deref().map(|letters| NotifyFlags::parse(letters.as_bytes()));
     let notify_flags = flags.transpose().map_err(|error| LoadError::Unreadable(error.to_string()))?;
-    Ok(ClusterSettings { notify_flags, ..ClusterSettings::of(backup.meta.cluster_map()) })
+    Ok(ClusterSettings {
+        notify_flags,
+        namespaces: namespaces.into(),
+        ..ClusterSettings::of(backup.meta.cluster_map())
+    })
 }
 
 fn numbers_of(replies: &[RedisReply]) -> Result<Vec<u64>, LoadError> {

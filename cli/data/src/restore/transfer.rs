@@ -149,7 +149,8 @@ impl<'a> Transfer<'a> {
     }
 
     pub(super) async fn finish(self) -> Result<(), CliError> {
-        let settings = settings_of(self.backup);
+        let release = self.sender.cluster.check_release().await;
+        let settings = release.and_then(|release| settings_of(self.backup, release));
         let finish = finish_request(self.backup, &settings.map_err(|error| load_interrupted(&error))?, self.attempt);
         repeat_through_failovers(|| self.client.finish_restore(&finish)).await.map_err(|error| interrupted(&error))
     }

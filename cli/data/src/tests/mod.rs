@@ -15,7 +15,7 @@ use steadfast_client::api::backup::{RestoreTarget, StartedRestore};
 use steadfast_client::api::routing::{Routing, Shard};
 use steadfast_client::transport::{Request, Response, Transport};
 use steadfast_codec::Encode;
-use steadfast_codec::types::{Database, LogTime, NodeId, Slot, ValueMetadata};
+use steadfast_codec::types::{Database, LogTime, NodeId, ReleaseVersion, Slot, ValueMetadata};
 use steadfast_raft::node::api::{BootstrapRequest, KeyContent};
 use steadfast_server::simulated::HttpTestConnection;
 use steadfast_service::Node;
@@ -111,7 +111,7 @@ async fn restore(connection: &HttpTestConnection, node: &Node, file: &[u8]) {
         }
         loader.flush().await.unwrap();
     }
-    let settings = crate::load::cluster::settings_of(&analysed.checked).unwrap();
+    let settings = crate::load::cluster::settings_of(&analysed.checked, ReleaseVersion::LATEST).unwrap();
     post(connection, "/v1/restore/finish", finish_request(&analysed.checked, &settings, attempt)).await;
 }
 

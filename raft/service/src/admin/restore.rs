@@ -28,6 +28,7 @@ use steadfast_state::machine::recovery::revision_floor;
 use tokio::time::Instant;
 
 use super::AdminHandle;
+use crate::Node;
 use crate::events::pubsub::notifications::NotifyFlags;
 use crate::misplaced::retry_misplaced;
 use crate::settings::send_to_data_shards;
@@ -77,6 +78,14 @@ impl Decode for ClusterSettings {
         let notify_flags = letters.map(|it| NotifyFlags::parse(it.as_bytes())).transpose();
         let notify_flags = notify_flags.map_err(|error| DecodeError::invalid(error.to_string()))?;
         Ok(Self { users, libraries, namespaces, eviction, notify_flags })
+    }
+}
+
+impl Node {
+    /// Refuses clients' reads during a restore. A copy of another store serves those that `accept_stale` data.
+    #[inline]
+    pub fn check_reads_served(&self, accept_stale: bool) -> Result<(), RestoreRefusal> {
+        self.inner.ctx.with_cluster_map(|map| map.admit_read(accept_stale))
     }
 }
 

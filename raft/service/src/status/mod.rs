@@ -1,6 +1,7 @@
 //! What a [`Node`] reports of itself and of the cluster, from local knowledge.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use prometheus_client::encoding::text::encode;
@@ -78,6 +79,11 @@ impl<'a> StatusHandle<'a> {
                 || self.node.local_data_shards().iter().any(is_closed)
         };
         self.inner.monitor.why_not_ready().or_else(|| is_restoring().then(|| RESTORING_REASON.to_owned()))
+    }
+
+    /// Returns how far the cluster is behind the store that it follows. `None`: it has no whole copy, or follows none.
+    pub fn following_lag(self) -> Option<Duration> {
+        self.inner.monitor.following()?.lag
     }
 
     pub fn fitness(self) -> Fitness {

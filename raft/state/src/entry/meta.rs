@@ -234,19 +234,19 @@ impl CordonHolder {
     }
 }
 
-/// Why the cordon that guards the restore of a backup refuses a write.
+/// Why the cordon that guards the restore of a backup refuses a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreRefusal {
     #[error(
-        "the cluster takes no writes until its restore has ended; if that was interrupted, repeat `steadfast restore \
+        "the cluster serves no keys until its restore has ended; if that was interrupted, repeat `steadfast restore \
          FILE`, or give it up with `steadfast restore --abandon`"
     )]
     InProgress,
     #[error("another restore has taken this one's place, or it was abandoned")]
     Superseded,
     #[error(
-        "the cluster takes no writes while it follows another store; write to that one, which `steadfast cluster \
-         status` names"
+        "the cluster takes no writes while it follows another store, and serves only stale reads; use that store, \
+         which `steadfast cluster status` names"
     )]
     Following,
 }

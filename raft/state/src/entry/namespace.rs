@@ -3,12 +3,13 @@
 //! ```text
 //!   table   version u64 | namespaces u16 | namespace ...
 //!           or, since 0.6: version u64 | 0xffff | pinned shares u16 | u64 ... | namespaces u16 | namespace ...
+//!           since 0.7 with, after the version: 0xfffe | a bit for each namespace that covers all databases u64
 //! ```
 
 use std::fmt;
 
 use steadfast_codec::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use steadfast_codec::types::{ReleaseVersion, TtlMs};
+use steadfast_codec::types::{Database, Key, ReleaseVersion, TtlMs};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 use super::eviction::EvictionPolicy;
@@ -28,6 +29,8 @@ pub struct NamespaceTable {
 
 /// No table has so many namespaces.
 const PINNED_SHARES_MARK: u16 = u16::MAX;
+const ALL_DATABASES_MARK: u16 = u16::MAX - 1;
+const _: () = assert!(NAMESPACES_MAX <= u64::BITS as usize);
 
 /// The settings of the keys that start with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,6 +46,8 @@ pub struct NamespaceConfig {
     pub default_ttl: Option<TtlMs>,
     /// Most bytes of a string, or of a whole collection.
     pub value_bytes_max: Option<u64>,
+    /// Otherwise only keys of database 0 belong to it, as in one from before 0.7. An empty prefix always covers all.
+    pub covers_all_databases: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,6 +92,11 @@ impl NamespaceConfig {
         self.divides_pinned_keys() && !self.eviction_policy_at_quota().evicts_all_keys()
     }
 
+    /// Whether the namespace has a range of sort keys in each database.
+    pub(crate) fn has_range_in_each_database(&self) -> bool {
+        self.covers_all_databases && !self.prefix.is_empty()
+    }
+
     fn overlaps(&self, other: &Self) -> bool {
         self.prefix.starts_with(&other.prefix) || other.prefix.starts_with(&self.prefix)
     }
@@ -104,9 +114,26 @@ impl NamespaceTable {
         &self.list
     }
 
-    /// Returns the index of the namespace of `key`. The error is the number of namespaces before the key.
-    pub fn binary_search_by_key_prefix(&self, key: &[u8]) -> Result<usize, usize> {
-        self.list.binary_search_by(|it| it.prefix.as_bytes().cmp(key.get(..it.prefix.len()).unwrap_or(key)))
+    /// Returns the index of the namespace of a key. The error is the number of prefixes before its sort key.
+    pub fn binary_search_by_key_prefix(&self, sort_key: &[u8]) -> Result<usize, usize> {
+        let search = |key: &[u8]| {
+            self.list.binary_search_by(|it| it.prefix.as_bytes().cmp(key.get(..it.prefix.len()).unwrap_or(key)))
+        };
+        let (db, name) = Key::split_sort_key(sort_key);
+        if db != Database::ZERO
+            && let Ok(index) = search(name)
+            && self.list[index].covers_all_databases
+        {
+            return Ok(index);
+        }
+        search(sort_key)
+    }
+
+    /// Returns the table in which just those namespaces cover all databases whose names are `is_chosen`.
+    #[must_use]
+    pub fn in_all_databases(mut self, is_chosen: impl Fn(&str) -> bool) -> Self {
+        self.list.iter_mut().for_each(|it| it.covers_all_databases = is_chosen(&it.name));
+        self
     }
 
     /// Adds a namespace, or replaces the one of the same name.
@@ -278,6 +305,10 @@ impl fmt::Display for NamespaceViolation {
 impl Encode for NamespaceTable {
     fn put(&self, out: &mut impl ByteSink) {
         self.version.put(out);
+        let bits = self.list.iter().rev().fold(0, |bits, it| bits << 1 | u64::from(it.covers_all_databases));
+        if bits != 0 {
+            (ALL_DATABASES_MARK, bits).put(out);
+        }
         if self.has_pinned_shares() {
             (PINNED_SHARES_MARK, &self.pinned_shares).put(out);
         }
@@ -288,9 +319,18 @@ impl Encode for NamespaceTable {
 impl Decode for NamespaceTable {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let version: u64 = input.read()?;
+        let has_bits = input.remaining_bytes().starts_with(&ALL_DATABASES_MARK.to_be_bytes());
+        let mut bits = if has_bits { input.read::<(u16, u64)>()?.1 } else { 0 };
         let is_marked = input.remaining_bytes().starts_with(&PINNED_SHARES_MARK.to_be_bytes());
         let pinned_shares = if is_marked { input.read::<(u16, Vec<u64>)>()?.1 } else { Vec::new() };
-        let list: Vec<NamespaceConfig> = input.read()?;
+        let mut list: Vec<NamespaceConfig> = input.read()?;
+        let has_no_bit = bits == 0;
+        for namespace in &mut list {
+            (namespace.covers_all_databases, bits) = (bits & 1 == 1, bits >> 1);
+        }
+        if has_bits && (has_no_bit || bits != 0) {
+            return Err(DecodeError::OutOfBounds { what: "list of namespaces in all databases" });
+        }
         if is_marked && pinned_shares.len() != list.len() {
             return Err(DecodeError::OutOfBounds { what: "list of shares for pinned keys" });
         }
@@ -322,7 +362,20 @@ impl Decode for NamespaceViolation {
     }
 }
 
-layout!(struct NamespaceConfig { name, prefix, quota_bytes, policy, default_ttl, value_bytes_max });
+/// The table says which namespaces cover all databases.
+impl Encode for NamespaceConfig {
+    fn put(&self, out: &mut impl ByteSink) {
+        ((&self.name, &self.prefix), (self.quota_bytes, self.policy, self.default_ttl, self.value_bytes_max)).put(out);
+    }
+}
+
+impl Decode for NamespaceConfig {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let ((name, prefix), (quota_bytes, policy, default_ttl, value_bytes_max)) = input.read()?;
+        Ok(Self { name, prefix, quota_bytes, policy, default_ttl, value_bytes_max, covers_all_databases: false })
+    }
+}
+
 layout!(enum NamespaceLimit as u8, "limit", [Self::Quota, Self::ValueSize]);
 
 #[cfg(test)]
@@ -353,6 +406,10 @@ mod tests {
         let marked = [&golden[..8], &b"\xff\xff\0\x01\0\0\0\0\0\0\0\x07"[..], &golden[8..]].concat();
         assert_eq!(of_shard.to_bytes(), marked);
         assert_eq!(NamespaceTable::get(&mut &marked[..]), Ok(of_shard));
+        let everywhere = all.clone().in_all_databases(|_| true);
+        let marked = [&golden[..8], &b"\xff\xfe\0\0\0\0\0\0\0\x01"[..], &golden[8..]].concat();
+        assert_eq!(everywhere.to_bytes(), marked);
+        assert_eq!(NamespaceTable::get(&mut &marked[..]), Ok(everywhere));
         assert_eq!(NamespaceTable::get(&mut out), Ok(all));
         assert!((0..golden.len()).all(|end| NamespaceTable::get(&mut &golden[..end]).is_err()));
     }

@@ -116,7 +116,7 @@ impl Keyspace {
 
     pub(crate) fn evictable_bytes_once_promoted(&self, policy: EvictionPolicy) -> u64 {
         if self.namespaces.any_exempts_keys_from_policy(policy) {
-            return self.namespaces.eviction_candidates(policy, None).iter().map(|it| it.usage.bytes).sum();
+            return self.eviction_candidates(policy, None).iter().map(|it| it.usage.bytes).sum();
         }
         // If this shard has too little, the others are sure to make room.
         let is_unlimited = policy.scope() == EvictableKeyClass::All && self.totals.ephemeral_keys == 0;
@@ -319,7 +319,7 @@ impl Keyspace {
             let scope = goal.policy.scope();
             vec![EvictableKeyRange { scope, start: 0, start_byte: 0, usage: self.totals().in_scope(scope) }]
         } else {
-            self.namespaces.eviction_candidates(goal.policy, goal.namespace)
+            self.eviction_candidates(goal.policy, goal.namespace)
         };
         let keys: usize = segments.iter().map(|it| it.usage.keys).sum();
         if keys == 0 {

@@ -9,11 +9,12 @@
 //! change, the totals of the segments are read from the branches of the tree, without a scan; writes then keep them
 //! current. Without namespaces there are no segments.
 //!
-//! Keys are given by their sort keys here, so a prefix, which is UTF-8, matches only keys of database 0.
+//! Keys are given by their sort keys here, so the last segment has all keys of the other databases. What a namespace
+//! holds of those is summed apart, and only an eviction looks for where they lie.
 
 use std::sync::Arc;
 
-use steadfast_codec::types::{Key, LogTime, ReleaseVersion};
+use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion};
 
 use super::access_stats::{EvictionAccessStats, TrackedKeys, key_hash};
 use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
@@ -30,6 +31,8 @@ const AGING_KEYS_MIN: u64 = 16;
 pub struct ShardNamespaces {
     pub(super) settings: Arc<NamespaceTable>,
     segments: Vec<StoredTotals>,
+    /// For each namespace, its part of the last segment.
+    in_other_databases: Vec<StoredTotals>,
     /// The release of the shard, by whose rules its keys are charged.
     pub(super) release: ReleaseVersion,
     /// One state for each namespace.
@@ -70,7 +73,7 @@ impl ShardNamespaces {
     }
 
     pub fn usage(&self, index: usize) -> KeyTotals {
-        self.segments[2 * index + 1].under(self.release)
+        (self.segments[2 * index + 1] + self.in_other_databases[index]).under(self.release)
     }
 
     /// Returns the bytes that count against the [share](NamespaceTable::share_count) at `index`.
@@ -120,12 +123,20 @@ impl ShardNamespaces {
     }
 
     /// Changes the totals of the namespace of `key`, or of the range outside all namespaces that `key` is in.
-    pub(super) fn update_usage(&mut self, key: &[u8], change: impl FnOnce(StoredTotals) -> StoredTotals) {
-        if !self.is_empty() {
-            let segment =
-                self.settings.binary_search_by_key_prefix(key).map_or_else(|before| 2 * before, |index| 2 * index + 1);
-            self.segments[segment] = change(self.segments[segment]);
+    pub(super) fn update_usage(&mut self, key: &[u8], change: impl Fn(StoredTotals) -> StoredTotals) {
+        if self.is_empty() {
+            return;
         }
+        let is_in_other_database = Key::split_sort_key(key).0 != Database::ZERO;
+        let segment = match self.settings.binary_search_by_key_prefix(key) {
+            Ok(index) if is_in_other_database && self.settings.list()[index].has_range_in_each_database() => {
+                self.in_other_databases[index] = change(self.in_other_databases[index]);
+                self.segments.len() - 1
+            }
+            Ok(index) => 2 * index + 1,
+            Err(before) => 2 * before,
+        };
+        self.segments[segment] = change(self.segments[segment]);
     }
 
     pub(super) fn count_eviction(&mut self, key: &[u8]) {
@@ -179,30 +190,60 @@ impl ShardNamespaces {
     pub(super) fn any_exempts_keys_from_policy(&self, policy: EvictionPolicy) -> bool {
         self.settings.list().iter().filter_map(|it| it.policy).any(|own| own.scope() < policy.scope())
     }
-
-    /// Returns the keys that both `policy` and their namespace allow to be evicted: all, or `only` those of one
-    /// namespace.
-    pub(super) fn eviction_candidates(&self, policy: EvictionPolicy, only: Option<usize>) -> Vec<EvictableKeyRange> {
-        let (mut found, mut before) = (Vec::new(), KeyTotals::default());
-        for (segment, usage) in self.segments.iter().map(|it| it.under(self.release)).enumerate() {
-            let index = (segment % 2 == 1).then_some(segment / 2);
-            if only.is_none() || only == index {
-                let own = index.and_then(|index| self.settings.list()[index].policy);
-                let scope = own.unwrap_or(policy).scope().min(policy.scope());
-                found.push(EvictableKeyRange {
-                    scope,
-                    start: before.in_scope(scope).keys,
-                    start_byte: before.in_scope(scope).bytes,
-                    usage: usage.in_scope(scope),
-                });
-            }
-            before = before + usage;
-        }
-        found
-    }
 }
 
 impl Keyspace {
+    /// Returns the keys that both `policy` and their namespace allow to be evicted: all, or `only` those of one
+    /// namespace.
+    pub(super) fn eviction_candidates(&self, policy: EvictionPolicy, only: Option<usize>) -> Vec<EvictableKeyRange> {
+        let ShardNamespaces { settings, segments, release, .. } = &self.namespaces;
+        let (mut found, mut before) = (Vec::new(), StoredTotals::default());
+        let mut add = |index: Option<usize>, end: StoredTotals| {
+            if only.is_none() || only == index {
+                let own = index.and_then(|index| settings.list()[index].policy);
+                let scope = own.unwrap_or(policy).scope().min(policy.scope());
+                let [start, usage] = [before, end - before].map(|it| it.under(*release).in_scope(scope));
+                found.push(EvictableKeyRange { scope, start: start.keys, start_byte: start.bytes, usage });
+            }
+            before = end;
+        };
+        let Some((last, others)) = segments.split_last() else { return Vec::new() };
+        let mut end = StoredTotals::default();
+        for (segment, usage) in others.iter().enumerate() {
+            end = end + *usage;
+            add((segment % 2 == 1).then_some(segment / 2), end);
+        }
+        for (index, [start, end]) in self.namespace_ranges_in_other_databases() {
+            add(None, start);
+            add(Some(index), end);
+        }
+        add(None, end + *last);
+        found
+    }
+
+    /// Returns the ranges that have keys, in order: each namespace's index, and the totals before its start and end.
+    fn namespace_ranges_in_other_databases(&self) -> Vec<(usize, [StoredTotals; 2])> {
+        let mut ranges = Vec::new();
+        for (index, totals) in self.namespaces.in_other_databases.iter().enumerate() {
+            let (mut left, mut dbs) = (*totals, Database::all().skip(1));
+            while left != StoredTotals::default()
+                && let Some(db) = dbs.next()
+            {
+                let [start, end] = self.totals_around(db, &self.namespaces.settings.list()[index]);
+                left = left - (end - start);
+                ranges.extend((start != end).then_some((db.number(), index, [start, end])));
+            }
+        }
+        ranges.sort_unstable_by_key(|(db, index, _)| (*db, *index));
+        ranges.into_iter().map(|(_, index, bounds)| (index, bounds)).collect()
+    }
+
+    /// Returns the totals of the keys before the start and the end of a namespace's range in `db`.
+    fn totals_around(&self, db: Database, namespace: &NamespaceConfig) -> [StoredTotals; 2] {
+        let range = db.sort_key_range(namespace.prefix.as_bytes());
+        [range.start, range.end].map(|bound| self.stored.totals_of_keys_before(&bound))
+    }
+
     pub(crate) fn namespaces(&self) -> &ShardNamespaces {
         &self.namespaces
     }
@@ -214,7 +255,7 @@ impl Keyspace {
         (0..table.share_count()).map(|index| copy.namespaces.share_usage_bytes(index)).collect()
     }
 
-    /// Replaces the shard's namespaces. Each takes two descents of the key tree, however many keys it has.
+    /// Replaces the shard's namespaces. Each takes two descents of the key tree in each database that has keys.
     pub(crate) fn set_namespaces(&mut self, settings: Arc<NamespaceTable>) {
         let total = self.stored.root().usage();
         let (mut segments, mut eviction_states, mut before) = (Vec::new(), Vec::new(), StoredTotals::default());
@@ -233,7 +274,16 @@ impl Keyspace {
         if !segments.is_empty() {
             segments.push(total - before);
         }
-        self.namespaces = ShardNamespaces { settings, segments, release: self.release, eviction_states };
+        let has_keys = |db: &Database| self.iter_prefix(*db, b"", b"").next().is_some();
+        let dbs = if segments.is_empty() { Vec::new() } else { Database::all().skip(1).filter(has_keys).collect() };
+        let sum = |namespace: &NamespaceConfig| {
+            let ranges = dbs.iter().filter(|_| namespace.has_range_in_each_database());
+            let totals = ranges.map(|db| self.totals_around(*db, namespace));
+            totals.fold(StoredTotals::default(), |sum, [start, end]| sum + (end - start))
+        };
+        let in_other_databases = settings.list().iter().map(sum).collect();
+        self.namespaces =
+            ShardNamespaces { settings, segments, in_other_databases, release: self.release, eviction_states };
     }
 
     /// Adds `bytes` to the shares at their indexes, unless an edit has replaced that `version` of the namespaces. The

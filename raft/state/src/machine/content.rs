@@ -34,8 +34,8 @@
 //! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
 //! while an upload is staged, or after a commit across shards; version 9 once there has been a session, a probe, a backup, a restore or a
 //! change of the replica count, and while there are idempotency records; version 10 once the shard follows release 0.4;
-//! version 11 for a map with node groups or notifications. Earlier versions are still read: version 1 had no
-//! map, and the map of version 2 had a fixed set of nodes.
+//! version 11 for a map with node groups or notifications; version 12 while a cordon refuses reads, or a namespace covers
+//! all databases. Earlier versions are still read: version 1 had no map, and the map of version 2 had a fixed set of nodes.
 //!
 //! Everything else is derived: the deadline index and the byte count follow from the keys. Expired keys stay in the
 //! stream until an entry removes them, the same entry on all replicas. So two states are equal exactly when their
@@ -71,7 +71,9 @@ use crate::rules::Rule;
 use crate::values::collection::{Collection, CollectionItems, StoredType, ValueType};
 use crate::values::sequence;
 
-const CONTENT_VERSION: u8 = 11;
+const CONTENT_VERSION: u8 = 12;
+/// The last snapshot version of release 0.6.
+const CONTENT_VERSION_GROUPS: u8 = 11;
 /// The last snapshot version of releases 0.4 and 0.5.
 const CONTENT_VERSION_RESHARDS: u8 = 10;
 /// The last snapshot version of release 0.3.
@@ -193,8 +195,10 @@ impl ShardStateMachine {
         let has_tables = !keyspace.sessions.is_unused()
             || 0 < keyspace.idempotency.encoded_records().len()
             || 0 < keyspace.probe_counter;
-        if meta.needs_version_11() && Rule::ExtendedClusterMap.holds_in(reader) {
+        if meta.needs_version_12() && Rule::CordonRefusesReads.holds_in(reader) {
             CONTENT_VERSION
+        } else if meta.needs_version_11() && Rule::ExtendedClusterMap.holds_in(reader) {
+            CONTENT_VERSION_GROUPS
         } else if 0 < meta.restore_cordon().number
             // A new cluster has them before it has logged its release.
             || meta.has_auto_shards()

@@ -320,8 +320,8 @@ fn assert_load_error(bytes: &[u8], error: StateLoadError) {
 #[test]
 fn malformed_snapshots_are_refused() {
     let two = "0000000000000002";
-    let version = DecodeError::UnknownVersion { what: "a snapshot", found: 12, known: 11 };
-    assert_load_error(&[12], version.into());
+    let version = DecodeError::UnknownVersion { what: "a snapshot", found: 13, known: 12 };
+    assert_load_error(&[13], version.into());
     assert_load_error(&small_snapshot_with(two, &[SMALL_B, SMALL_AB]), StateLoadError::OutOfOrder);
     assert_load_error(&small_snapshot_with(two, &[SMALL_B, SMALL_B]), StateLoadError::OutOfOrder);
     let few = small_snapshot_with("0000000000000003", &[SMALL_AB, SMALL_B]);

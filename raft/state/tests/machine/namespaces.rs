@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{LogTime, ReleaseVersion, TtlMs};
+use steadfast_codec::types::{Database, LogTime, ReleaseVersion, TtlMs};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::eviction::{EvictableKeyClass, EvictionPolicy, EvictionRequest};
@@ -119,6 +119,43 @@ fn replicas_agree_and_evict_only_what_policies_allow() {
     }
     assert_eq!(steady.content_hash(), restarted.content_hash());
     assert!(500 < evicted, "{evicted}");
+}
+
+#[test]
+fn a_namespace_counts_and_evicts_its_keys_in_all_databases_and_no_others() {
+    let set_in = |db, name: String| {
+        let (operation, _) = CommandSpec::by_name(b"SET").unwrap();
+        let call = RedisCall::new(operation, vec![name.into(), "v".into()]);
+        let calls = vec![RedisCall { db: Database::new(db).unwrap(), ..call }];
+        let options = BatchExecutionContext { output_bytes_max: u32::MAX, visits_max: u32::MAX, ..Default::default() };
+        LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
+    };
+    let fill = |state: &mut ShardStateMachine, db| {
+        let names = ["a", "b", "c", "d", "e"].into_iter().flat_map(|it| (0..100).map(move |at| format!("{it}{at}")));
+        state.apply(&log_entry(names.map(|name| set_in(db, name)).collect()));
+        while 0 < state.apply(&log_entry(vec![])).changes.evicted {}
+    };
+    let keys = |state: &ShardStateMachine| ["a", "b", "c", "d", "e"].map(|it| totals_by_scanning(state, it).keys);
+    let everywhere = |namespace| NamespaceConfig { covers_all_databases: true, ..namespace };
+    let list = [
+        everywhere(test_namespace("b", 5_000, EvictionPolicy::AllKeysLru)),
+        test_namespace("c", u64::MAX, EvictionPolicy::NoEviction),
+        everywhere(test_namespace("d", u64::MAX, EvictionPolicy::NoEviction)),
+    ];
+    let mut state = initial_state();
+    fill(&mut state, 15);
+    apply_command(&mut state, set_namespaces_command(1, list));
+    [0, 2].into_iter().for_each(|db| fill(&mut state, db));
+    assert_eq!(snapshot_round_trip(&state), state);
+    assert_eq!(
+        [0, 2].map(|index| state.namespaces().usage(index)),
+        ["b", "d"].map(|it| totals_by_scanning(&state, it))
+    );
+    assert!((4_000..=5_000).contains(&totals_by_scanning(&state, "b").bytes));
+    assert!(matches!(keys(&state), [300, 1..100, 300, 300, 300]), "{:?}", keys(&state));
+
+    while 0 < state.apply(&entry_on_full_node(EvictionPolicy::AllKeysRandom, 0, vec![])).changes.evicted {}
+    assert_eq!(keys(&state), [0, 0, 100, 300, 0]);
 }
 
 #[test]

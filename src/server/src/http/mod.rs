@@ -54,6 +54,7 @@ mod capacity;
 mod connection;
 mod console;
 mod control;
+mod cordon;
 mod cursor;
 mod departed;
 mod events;

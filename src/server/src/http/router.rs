@@ -31,7 +31,7 @@ use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
 use super::route::{HttpRoute, RouteHandler};
 use super::routes::{GET_KEY, ROUTES};
 use super::upload::BodyReservation;
-use super::{auth, console, head, modifiers, peers, query};
+use super::{auth, console, cordon, head, modifiers, peers, query};
 use crate::access::ClientLogin;
 use crate::slow_request::{RequestTiming, SLOW_FROM};
 
@@ -233,9 +233,13 @@ async fn authorize_and_dispatch(
     let modified = modified.map(|it| Box::new(HttpSharedState { node: app.node.with_modifiers(it), ..app.clone() }));
     let app = modified.as_deref().unwrap_or(app);
     if route.access != RequiredAccess::Admin {
+        let of_copy = cordon::admit(&app.node, route, request.uri())?;
         let upload = BodyReservation::meter_body(request.body_mut(), route, &app.capacity);
         // The node checks each key.
-        let handled = route.call_handler(app, caller, request).await;
+        let mut handled = route.call_handler(app, caller, request).await;
+        if let Some(read) = of_copy {
+            handled = handled.and_then(|response| read.add_lag(response));
+        }
         return upload.map_or(Ok(()), BodyReservation::fail_if_starved_or_over_limit).and(handled);
     }
     let login = login.unwrap_or_else(|| ClientLogin::as_default_user(&app.node, caller.client.address).into());

@@ -10,7 +10,7 @@ use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::replica::write::returning::as_one_client;
 use steadfast_state::commands::paged::ReplyFragment;
 use steadfast_state::commands::prepared::PreparedCall;
-use steadfast_state::commands::string::memcached::Item;
+use steadfast_state::commands::string::memcached::{Item, MC_DEL};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
@@ -192,7 +192,8 @@ impl MemcachedSession {
 
     fn exceeds_namespace_limit(&self, request: &MemcachedRequest) -> bool {
         let namespaces = self.port.node.settings().namespaces();
-        let index = namespaces.binary_search_by_key_prefix(&request.key).ok().filter(|_| self.login_deadline.is_none());
+        let index = namespaces.binary_search_by_key_prefix(&Database::ZERO.sort_key(&request.key));
+        let index = index.ok().filter(|_| self.login_deadline.is_none());
         let bytes_max = index.and_then(|index| namespaces.list()[index].value_bytes_max);
         bytes_max.is_some_and(|bytes_max| bytes_max < request.value.len() as u64)
     }
@@ -202,6 +203,7 @@ impl MemcachedSession {
         let check = || {
             let prepared = self.port.node.commands().prepare_call(RedisCall::of(operation, Database::ZERO, args))?;
             self.login.node.authorize(|rights| rights.check_call(&prepared.call))?;
+            self.port.node.check_reads_served(false)?;
             Ok(prepared)
         };
         check().inspect_err(|why| self.port.counters.of_this_thread().count_rejection(operation.name.as_bytes(), why))
@@ -239,8 +241,30 @@ impl MemcachedSession {
             if request.may_recache() {
                 response = self.after_recaching(&request, response).await;
             }
+            let leaves_old_value = request.is_plain_set() && response.is_out_of_memory();
+            if leaves_old_value && let Err(why) = Box::pin(self.delete_old_value(&request.key)).await {
+                response = why.into();
+            }
             self.respond(&request, response, &mut wire.replies);
+            // Later requests for the key may have run before the deletion, so their responses would be wrong.
+            self.must_close |= leaves_old_value && self.unanswered.iter().any(|(later, _)| later.key == request.key);
         }
+    }
+
+    /// Deletes what a refused `set` was to replace, as memcached does: most clients never look at its response.
+    async fn delete_old_value(&self, key: &Bytes) -> Result<(), Failure> {
+        let mut calls = vec![RedisCall::of(&MC_DEL, Database::ZERO, vec![key.clone()])];
+        // The client has the right to replace the value.
+        let deleted = self.port.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, self.port.deadline());
+        let failure = match deleted.await {
+            Ok(response) => response.body.first().and_then(RedisReply::failure).cloned(),
+            Err(error) => Some(request_error_reply(&error)),
+        };
+        failure.map_or(Ok(()), |why| {
+            let is_unknown = why.kind() == FailureKind::OutcomeUnknown;
+            let kind = if is_unknown { FailureKind::OutcomeUnknown } else { FailureKind::TryAgain };
+            Err(Failure::new(kind, format!("the item does not fit, and its old value may still be there: {why}")))
+        })
     }
 
     async fn after_recaching(&self, request: &MemcachedRequest, mut response: MemcachedResponse) -> MemcachedResponse {

@@ -143,6 +143,11 @@ impl MemcachedRequest {
         }
     }
 
+    /// Whether the request stores its value whatever the key holds.
+    pub(super) fn is_plain_set(&self) -> bool {
+        self.command == MemcachedCommand::Store(StoreMode::Set) && self.cas.is_none()
+    }
+
     /// Whether the request may take [a second step](Self::recache_call).
     pub(super) fn may_recache(&self) -> bool {
         self.command == MemcachedCommand::Get && matches!(self.format, Format::Meta { .. })

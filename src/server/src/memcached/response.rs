@@ -63,6 +63,12 @@ impl From<Failure> for MemcachedResponse {
     }
 }
 
+impl MemcachedResponse {
+    pub(super) fn is_out_of_memory(&self) -> bool {
+        matches!(self, Self::Error(MemcachedError::Failed(failure)) if failure.kind() == FailureKind::OutOfMemory)
+    }
+}
+
 impl MemcachedError {
     /// Whether the request is sound, and this cluster's limits, users or health keep it from running.
     pub(super) fn is_refusal(&self) -> bool {

@@ -289,6 +289,25 @@ fn value_over_the_limit_deletes_the_old_one_and_is_not_taken_for_commands() {
 }
 
 #[test]
+fn a_set_that_is_refused_for_memory_leaves_no_old_value() {
+    with_node(1, async |node| {
+        let (name, prefix) = ("n".into(), "n:".into());
+        let namespace = NamespaceConfig { name, prefix, quota_bytes: Some(1_000), ..NamespaceConfig::default() };
+        let deadline = Instant::now() + Duration::from_secs(10);
+        node.settings().edit_namespaces(&|table| table.set(namespace.clone()), deadline).await.unwrap().unwrap();
+        let mut client = MemcachedTestClient::connect(&open_port(&node, None));
+        let store = |command| format!("{command} n:a 0 0 2000|{}|", "v".repeat(2_000));
+        let refusal = "SERVER_ERROR out of memory storing object|";
+        client.check("set n:a 0 0 3|old|", "STORED|").await;
+        client.check(&store("replace"), refusal).await;
+        client.check("get n:a|", "VALUE n:a 0 3|old|END|").await;
+        client.check(&store("set"), refusal).await;
+        client.check("get n:a|set n:a 0 0 3|old|", "END|STORED|").await;
+        assert!(!client.run(&(store("set") + "get n:a|")).await.contains("old"));
+    });
+}
+
+#[test]
 fn namespace_limits_hold_for_values_and_touches() {
     with_node(1, async |node| {
         let namespace = NamespaceConfig {
@@ -298,6 +317,7 @@ fn namespace_limits_hold_for_values_and_touches() {
             policy: Some(EvictionPolicy::VolatileLru),
             default_ttl: Some(TtlMs(100_000)),
             value_bytes_max: Some(600),
+            covers_all_databases: false,
         };
         let deadline = Instant::now() + Duration::from_secs(10);
         node.settings().edit_namespaces(&|table| table.set(namespace.clone()), deadline).await.unwrap().unwrap();

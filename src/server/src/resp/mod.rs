@@ -80,6 +80,7 @@ mod cluster;
 mod command;
 mod commands;
 mod connection;
+mod cordon;
 mod counters;
 mod direct;
 mod dispatch;

@@ -100,6 +100,20 @@ impl Translator<'_> {
             };
             return self.add_call(call(&deletion, &value), Fate::Answered(Value::Any));
         }
+        // So does a `set` without a condition that is refused for memory.
+        let is_condition = |flag: &&str| flag.starts_with('C') || flag.starts_with('M') && *flag != "MS";
+        let replaced = match words[..] {
+            ["set", key, ..] => Some(key),
+            ["ms", key, ref flags @ ..] if !flags.iter().any(is_condition) => Some(key),
+            _ => None,
+        };
+        if let Some(deletion) = replaced.filter(|_| self.rules.has_limits).map(|key| format!("MC.DEL {key}")) {
+            if response.is_some_and(|it| it.is_error() && it.mentions("out of memory storing object")) {
+                return self.add_call(call(&deletion, &value), Fate::Answered(Value::Any));
+            } else if matches!(fate, Fate::Unknown) {
+                self.add_call(call(&deletion, &value), Fate::Unknown);
+            }
+        }
         let command = match words[..] {
             // These show no miss lease, and leave it alone unless their expiry is in the past.
             ["gat" | "gats", seconds, key] | ["touch", key, seconds] if is_miss && seconds != "-1" => {

@@ -569,7 +569,7 @@ impl<'a> Store<'a> {
     }
 
     fn may_vanish(&self, stored: &StoredKeyValue) -> bool {
-        let is_in_namespace = stored.db() == Database::ZERO && stored.key().starts_with(NAMESPACE_PREFIX.as_bytes());
+        let is_in_namespace = stored.key().starts_with(NAMESPACE_PREFIX.as_bytes());
         let is_evictable = self.rules.evicts_any_key
             || self.rules.evicts_keys_with_ttl && stored.effective_deadline().is_some()
             || self.rules.evicts_in_namespace && is_in_namespace;
@@ -595,7 +595,7 @@ impl<'a> Store<'a> {
         let (mut table, default_ttl) = (NamespaceTable::default(), is_set.then_some(TtlMs(ttl_ms)));
         let (name, prefix) = ("n".to_owned(), NAMESPACE_PREFIX.to_owned());
         let config =
-            NamespaceConfig { name, prefix, quota_bytes: None, policy: None, default_ttl, value_bytes_max: None };
+            NamespaceConfig { name, prefix, default_ttl, covers_all_databases: true, ..NamespaceConfig::default() };
         table.set(config).expect("it is valid");
         table.version = self.machine.cluster_map().namespaces().version + 1;
         self.apply(LogCommand::Meta(MetaCommand::Namespaces(table.into())));

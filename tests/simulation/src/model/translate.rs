@@ -201,11 +201,16 @@ impl<'a> Translator<'a> {
             "UNKNOWN" if self.rules.splits_multi_key && self.rules.has_limits && has(&["written: OOM"]) => {
                 (Fate::Unknown, true)
             }
+            // A `set` that is refused for memory ends a pipeline that goes on with its key.
+            "UNKNOWN" if reply.is_none() && self.rules.has_limits && self.client.protocol == Protocol::Memcached => {
+                (Fate::Unknown, true)
+            }
             "UNKNOWN" => (Fate::Unknown, !self.rules.is_calm || has(&["too large to be kept"])),
             // The response to `HEAD` has no body that would say that a lease lacks the memory.
             "TRYAGAIN" if self.rules.has_limits && self.text.starts_with("HEAD") && self.text.contains("=lease") => {
                 (Fate::Refused, true)
             }
+            "TRYAGAIN" if has(&["its old value may still be there"]) => (Fate::Refused, self.rules.has_limits),
             "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" | "NOTAPPLIED" => (Fate::Refused, !self.rules.is_calm),
             "NOPERM" | "NOAUTH" => (Fate::Refused, is_restricted),
             "MOVED" | "CROSSSLOT" => (Fate::Refused, is_routed),

@@ -147,7 +147,7 @@ impl Drill {
         let life = async {
             wait_for_contents(&second, self.last_state(), &host).await;
             first.commands(&["MULTI", "SET {a}1 1", "COPY app/constant {a}2", "EXEC"]).await;
-            while second.commands(&["GET {a}1"]).await == [Value::Nil] {
+            while second.reads_of_copy(&["GET {a}1"]).await == [Value::Nil] {
                 sleep(Duration::from_millis(1)).await;
             }
         };
@@ -212,6 +212,7 @@ impl Drill {
                 counter.check(standby.commands(&counter.transaction()).await);
             }
             assert_eq!(source.try_commands(&["SET late 1"]).await, None, "the former source takes writes");
+            assert_eq!(source.try_commands(&["GET late"]).await, None, "the former source serves old data as fresh");
         }
     }
 
@@ -270,8 +271,11 @@ impl Drill {
         self.was_killed = ended.is_none();
         // No operator is quicker than a request.
         sleep(Duration::from_millis(100)).await;
-        let length = site.commands(&["LLEN app/constant"]).await[0].as_int();
-        assert!(matches!(length, Some(0 | CONSTANT_ITEMS)), "a large key is there in part: {length:?} items");
+        // An unfinished restore of a whole backup refuses this.
+        if let Some(replies) = site.try_reads_of_copy(&["LLEN app/constant"]).await {
+            let length = replies[0].as_int();
+            assert!(matches!(length, Some(0 | CONSTANT_ITEMS)), "a large key is there in part: {length:?} items");
+        }
         if ended == Some(Ok(())) {
             return;
         }
@@ -432,7 +436,7 @@ async fn read_and_back_up(standby: &Site, backups: &mut Vec<Vec<u8>>) {
     loop {
         sleep(Duration::from_millis(30)).await;
         let reads = ["LLEN app/constant", "EXISTS app/first last", "GETRANGE app/account1 0 5"];
-        let Some(mut replies) = standby.try_commands(&reads).await else { continue };
+        let Some(mut replies) = standby.try_reads_of_copy(&reads).await else { continue };
         let account = replies.pop();
         assert!(
             replies == [Value::Int(CONSTANT_ITEMS), Value::Int(2)],

@@ -125,7 +125,7 @@ fn a_switch_leaves_the_source_open_until_changes_have_followed_a_slow_copy() {
         let stream = ["stream", "--to", "http://second", "--every", "30s"];
         let cut_over = ["stream", "--to", "http://second", "--cut-over"];
         let switch = async {
-            while second.commands(&["DBSIZE"]).await == [Value::Int(0)] {
+            while second.reads_of_copy(&["DBSIZE"]).await == [Value::Int(0)] {
                 sleep(Duration::from_millis(50)).await;
             }
             let write = async {

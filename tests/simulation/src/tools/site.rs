@@ -17,6 +17,8 @@ use crate::script::{Script, split_words};
 use crate::value::Value;
 
 pub(super) const DATABASES: [u8; 2] = [0, 3];
+/// These let a connection read a standby. With a watched key, its reads still go to the shards' leaders.
+const FOR_COPY: [&str; 2] = ["READONLY", "WATCH unused"];
 const TRIES_MAX: usize = 200;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -69,6 +71,11 @@ impl Site {
         self.exchange("http", node, vec![words]).await?.pop()
     }
 
+    /// Sends reads that a standby serves too.
+    pub(super) async fn try_reads_of_copy(&self, commands: &[impl AsRef<str>]) -> Option<Vec<Value>> {
+        Some(self.try_commands(&for_copy(commands)).await?.split_off(FOR_COPY.len()))
+    }
+
     /// Sends commands, whose words are separated by spaces. `None`: one has failed, or has no reply.
     pub(crate) async fn try_commands(&self, commands: &[impl AsRef<str>]) -> Option<Vec<Value>> {
         let replies = self.exchange("redis", 0, commands.iter().map(|it| words_of(it.as_ref())).collect()).await?;
@@ -86,14 +93,18 @@ impl Site {
         panic!("a cluster does not serve: {:.60}", commands[0].as_ref());
     }
 
+    pub(super) async fn reads_of_copy(&self, commands: &[impl AsRef<str>]) -> Vec<Value> {
+        self.commands(&for_copy(commands)).await.split_off(FOR_COPY.len())
+    }
+
     pub(super) async fn contents(&self) -> Contents {
         let mut contents = Contents::default();
         for db in DATABASES {
             let select = format!("SELECT {db}");
-            let listed = self.commands(&[&select, "KEYS *"]).await.remove(1);
+            let listed = self.reads_of_copy(&[&select, "KEYS *"]).await.remove(1);
             let names = || listed.items().iter().map(Value::as_str);
             let reads = names().flat_map(|name| [format!("DUMP {name}"), format!("PEXPIRETIME {name}")]);
-            let replies = self.commands(&Vec::from_iter(std::iter::once(select).chain(reads))).await;
+            let replies = self.reads_of_copy(&Vec::from_iter(std::iter::once(select).chain(reads))).await;
             for (name, [dump, deadline]) in names().zip(replies[1..].as_chunks().0) {
                 contents
                     .0
@@ -126,6 +137,10 @@ impl Site {
         };
         self.send_http(0, words_of(&request)).await;
     }
+}
+
+fn for_copy(commands: &[impl AsRef<str>]) -> Vec<&str> {
+    FOR_COPY.into_iter().chain(commands.iter().map(AsRef::as_ref)).collect()
 }
 
 pub(crate) fn words_of(text: &str) -> Vec<Bytes> {

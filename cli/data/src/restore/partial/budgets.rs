@@ -50,15 +50,15 @@ struct Budget {
 #[derive(Debug)]
 struct BudgetScope {
     slots: Vec<(u16, u16)>,
-    /// The prefix of a namespace, which is in database 0. `None`: all keys count.
-    prefix: Option<Vec<u8>>,
+    /// `None`: all keys count.
+    namespace: Option<NamespaceView>,
 }
 
 /// The most that a key of a namespace may hold.
 #[derive(Debug)]
 struct ValueLimit {
     namespace: String,
-    prefix: Vec<u8>,
+    scope: NamespaceView,
     bytes_max: u64,
 }
 
@@ -82,9 +82,12 @@ impl Budgets {
         }
         let mut all = Self { budgets, release: Some(cluster.check_release().await?), ..Self::default() };
         for (name, namespace) in client.namespaces().await?.namespaces {
-            let its_keys = |slot| RedisCall::bytes_of_prefix(slot, Database::ZERO, prefix_of(&namespace));
-            let calls = shards.iter().filter_map(slot_in).filter(|_| namespace.quota_bytes.is_some()).map(its_keys);
-            let used = cluster.read_numbers(&Vec::from_iter(calls)).await?;
+            let dbs = Vec::from_iter(Database::all().filter(|db| covers(&namespace, *db)));
+            let prefix = prefix_of(&namespace);
+            let its_keys = |slot| dbs.iter().map(move |db| RedisCall::bytes_of_prefix(slot, *db, prefix));
+            let slots = shards.iter().filter_map(slot_in).filter(|_| namespace.quota_bytes.is_some());
+            let used = cluster.read_numbers(&Vec::from_iter(slots.flat_map(its_keys))).await?;
+            let used = Vec::from_iter(used.chunks(dbs.len()).map(|of_shard| of_shard.iter().sum::<u64>()));
             all.add_namespace(&name, &namespace, shards, (used.iter().sum(), Some(&used[..])));
         }
         Ok(all)
@@ -121,12 +124,12 @@ impl Budgets {
         shards: &[Shard],
         (all_bytes, used): (u64, Option<&[u64]>),
     ) {
-        let (name, prefix) = (format!("the namespace {}", escape_line(name.as_bytes())), prefix_of(namespace));
+        let name = format!("the namespace {}", escape_line(name.as_bytes()));
         if let Some(bytes_max) = namespace.max_value_bytes {
-            self.value_limits.push(ValueLimit { namespace: name.clone(), prefix: prefix.to_vec(), bytes_max });
+            self.value_limits.push(ValueLimit { namespace: name.clone(), scope: namespace.clone(), bytes_max });
         }
         let Some(quota_bytes) = namespace.quota_bytes else { return };
-        let scope_of = |slots| BudgetScope { slots, prefix: Some(prefix.to_vec()) };
+        let scope_of = |slots| BudgetScope { slots, namespace: Some(namespace.clone()) };
         self.budgets.push(Budget::new(name.clone(), scope_of(vec![(0, Slot::COUNT - 1)]), quota_bytes, all_bytes));
         let shards = Vec::from_iter(shards.iter().filter(|it| !it.slots.is_empty()));
         let Some(policy) = namespace.policy.as_deref().filter(|it| *it != "noeviction" && 1 < shards.len()) else {
@@ -157,7 +160,7 @@ impl Budgets {
     pub(super) fn count_stored(&mut self, stored: &StoredKeyValue, old_bytes: u64, new_bytes: u64, is_staged: bool) {
         let (key, value_bytes) = (&stored.to_key(), stored.value_bytes());
         if let Some(limit) =
-            self.value_limits.iter().find(|it| it.bytes_max < value_bytes && has_prefix(key, &it.prefix))
+            self.value_limits.iter().find(|it| it.bytes_max < value_bytes && belongs_to(key, &it.scope))
         {
             let [size, size_max] = [value_bytes, limit.bytes_max].map(format_size);
             self.refusal = Some(format!(
@@ -169,7 +172,7 @@ impl Budgets {
         for budget in self.of(key) {
             budget.grown_bytes += new_bytes.saturating_sub(old_bytes);
             budget.shrunk_bytes += old_bytes.saturating_sub(new_bytes);
-            if is_staged && budget.scope.prefix.is_none() {
+            if is_staged && budget.scope.namespace.is_none() {
                 budget.staged_bytes = budget.staged_bytes.max(old_bytes.min(new_bytes));
             }
         }
@@ -195,7 +198,7 @@ impl Budgets {
         let slot = Slot::for_key(key).number();
         self.budgets.iter_mut().filter(move |Budget { scope, .. }| {
             let has_slot = scope.slots.iter().any(|(first, last)| (*first..=*last).contains(&slot));
-            has_slot && scope.prefix.as_ref().is_none_or(|prefix| has_prefix(key, prefix))
+            has_slot && scope.namespace.as_ref().is_none_or(|namespace| belongs_to(key, namespace))
         })
     }
 }
@@ -213,8 +216,12 @@ fn prefix_of(namespace: &NamespaceView) -> &[u8] {
     namespace.prefix.strip_suffix('*').unwrap_or_default().as_bytes()
 }
 
-fn has_prefix(key: &Key, prefix: &[u8]) -> bool {
-    key.db() == Database::ZERO && key.as_bytes().starts_with(prefix)
+fn covers(namespace: &NamespaceView, db: Database) -> bool {
+    db == Database::ZERO || namespace.covers_all_databases()
+}
+
+fn belongs_to(key: &Key, namespace: &NamespaceView) -> bool {
+    covers(namespace, key.db()) && key.as_bytes().starts_with(prefix_of(namespace))
 }
 
 impl Budget {
@@ -224,7 +231,7 @@ impl Budget {
 
     fn of_node(node: u32, shards: &[Shard], evicts: bool, bytes_max: u64, used_bytes: u64) -> Self {
         let own = shards.iter().filter(|shard| shard.replicas.contains(&node));
-        let scope = BudgetScope { slots: own.flat_map(|shard| shard.slots.clone()).collect(), prefix: None };
+        let scope = BudgetScope { slots: own.flat_map(|shard| shard.slots.clone()).collect(), namespace: None };
         let kept_free = if evicts { bytes_max / FREE_MEMORY_DIVISOR } else { 0 };
         Self::new(format!("n{node}"), scope, bytes_max - kept_free, used_bytes)
     }

@@ -27,6 +27,8 @@
 //!   | jobs u16                       id u64 | kind u8 | place text | option keep u64 | is archived u8
 //!                                    | protects until u64 | runs u16 | u64 ... | pauses u16 | u64 ...
 //!   | option recovered from u128 | slots that the scheduled flush has emptied
+//!   in version 12, whose namespaces may cover all databases:
+//!   the cordon refuses reads u8
 //!
 //!   addresses, records, change, request, users, libraries, namespaces, node groups, slots: as in entries
 //! ```
@@ -48,22 +50,26 @@ const ACTIVE: u8 = 1;
 const DRAINING: u8 = 2;
 const LEAVING: u8 = 3;
 
-/// The version of a snapshot's content in which a node sends its map to a peer.
-const MESSAGE_VERSION: u8 = 11;
+/// The versions of a snapshot's content in which a node sends its map to a peer: the first that can hold it.
+const MESSAGE_VERSIONS: [u8; 2] = [11, 12];
 
 impl ClusterMap {
     /// Encodes the map for a peer.
     pub fn to_message(&self) -> Bytes {
         let mut out = BytesMut::new();
-        MESSAGE_VERSION.put(&mut out);
-        self.put(&mut out, MESSAGE_VERSION);
+        let version = MESSAGE_VERSIONS[usize::from(self.needs_version_12())];
+        version.put(&mut out);
+        self.put(&mut out, version);
         out.freeze()
     }
 
     /// Decodes what [`ClusterMap::to_message`] returned.
     pub fn from_message(mut input: &[u8]) -> Result<Self, DecodeError> {
-        input.expect_version(MESSAGE_VERSION, "a cluster map")?;
-        let map = Self::get(&mut input, MESSAGE_VERSION)?;
+        let found = input.read()?;
+        if !MESSAGE_VERSIONS.contains(&found) {
+            return Err(DecodeError::UnknownVersion { what: "a cluster map", found, known: MESSAGE_VERSIONS[1] });
+        }
+        let map = Self::get(&mut input, found)?;
         input.expect_end().map(|()| map)
     }
 
@@ -82,8 +88,8 @@ impl ClusterMap {
             self.eviction.put(out);
         }
         if 6 <= content {
-            // Earlier releases read backups, and know no shares for pinned keys.
-            let earlier = (content < 11).then(|| self.namespaces.without_pinned_shares());
+            // Earlier releases read backups, and know no shares for pinned keys, and no namespaces in all databases.
+            let earlier = (content < 11).then(|| self.namespaces.without_pinned_shares().in_all_databases(|_| false));
             (&self.users, &self.libraries, earlier.as_ref().unwrap_or(&*self.namespaces)).put(out);
         }
         if 9 <= content {
@@ -100,6 +106,9 @@ impl ClusterMap {
             (&self.node_groups, &self.notify_flags).put(out);
             (&self.jobs, self.recovered_from, &self.flushed_slots).put(out);
         }
+        if 12 <= content {
+            self.cordon_refuses_reads.put(out);
+        }
     }
 
     pub(crate) fn needs_version_9(&self) -> bool {
@@ -113,6 +122,10 @@ impl ClusterMap {
             || self.recovered_from.is_some()
             || self.namespaces.has_pinned_shares()
             || !self.flushed_slots.is_empty()
+    }
+
+    pub(crate) fn needs_version_12(&self) -> bool {
+        self.cordon_refuses_reads || self.namespaces.list().iter().any(|it| it.covers_all_databases)
     }
 
     /// Decodes what [`ClusterMap::put`] appended in a snapshot of the version `content`, which is at least 2.
@@ -155,6 +168,9 @@ impl ClusterMap {
         if 11 <= content {
             (meta.node_groups, meta.notify_flags) = input.read()?;
             (meta.jobs, meta.recovered_from, meta.flushed_slots) = input.read()?;
+        }
+        if 12 <= content {
+            meta.cordon_refuses_reads = input.read()?;
         }
         Ok(meta)
     }

@@ -40,7 +40,7 @@ use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingShardReplicaChange};
 use crate::entry::meta::{
     FollowProgress, GroupCreationPhase, InitialClusterMap, MetaCommand, RecordedNotifyFlags, RestoreCordon,
-    RestoreRecord, SentinelMaster, ShardRecord,
+    RestoreRecord, RestoreRefusal, SentinelMaster, ShardRecord,
 };
 use crate::entry::namespace::NamespaceTable;
 use crate::entry::node_groups::NodeGroups;
@@ -81,6 +81,8 @@ pub struct ClusterMap {
     recovered_from: Option<ClusterId>,
     restore: Option<RestoreRecord>,
     pub(super) restore_cordon: RestoreCordon,
+    /// A cordon from before an upgrade keeps serving the readers that it has.
+    cordon_refuses_reads: bool,
     followed: Option<FollowProgress>,
     has_auto_shards: bool,
     /// The highest id that a reshard has given to a shard. 0: there has been none.
@@ -234,6 +236,13 @@ impl ClusterMap {
 
     pub fn restore_cordon(&self) -> RestoreCordon {
         self.restore_cordon
+    }
+
+    /// Admits or refuses a client's read. Keys that a restore has yet to bring would be missing, and a copy is behind.
+    #[inline]
+    pub fn admit_read(&self, accepts_stale: bool) -> Result<(), RestoreRefusal> {
+        let is_served = !self.cordon_refuses_reads || accepts_stale && self.restore_cordon.is_following();
+        if is_served { Ok(()) } else { self.restore_cordon.admit(None) }
     }
 
     /// Returns all shards in the order of a backup: shard 0, the shard with the sessions, and then the others.
@@ -445,6 +454,7 @@ impl ClusterMap {
             MetaCommand::RestoreCordon(cordon) => {
                 self.scheduled_flush.take_if(|_| cordon.is_following());
                 (self.restore_cordon, self.followed) = (*cordon, None);
+                self.cordon_refuses_reads = cordon.is_up() && Rule::CordonRefusesReads.holds_in(self.release);
             }
             MetaCommand::Followed(progress) => self.followed = Some(progress.clone()),
             MetaCommand::RaiseRevision(_)

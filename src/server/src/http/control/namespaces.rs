@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use steadfast_client::api::namespace::{NamespaceRequest, NamespaceView, NamespacesView};
 use steadfast_client::api::problem::Problem;
-use steadfast_codec::{CollectMap, limits};
+use steadfast_codec::{CollectMap, Feature, limits};
 use steadfast_config::ByteSizeSetting;
 use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::eviction::UnknownPolicyError;
@@ -46,7 +46,13 @@ pub(in crate::http) async fn handle_set_namespace(
     let [name, _] = names_from_path(&request);
     let (asked, deadline) = setting::read_json_request(app, request, EXAMPLE).await?;
     let namespace = parse_namespace(name, &asked)?;
-    let edited = app.node.settings().edit_namespaces(&|all| all.set(namespace.clone()), deadline).await;
+    let set = |all: &mut NamespaceTable| {
+        // One that has held only in database 0 must not begin to evict the keys of others.
+        let before = all.list().iter().find(|it| it.name == namespace.name).map(|it| it.covers_all_databases);
+        let covers_all_databases = before.unwrap_or_else(|| app.node.cluster_has(Feature::NamespacesInAllDatabases));
+        all.set(NamespaceConfig { covers_all_databases, ..namespace.clone() })
+    };
+    let edited = app.node.settings().edit_namespaces(&set, deadline).await;
     Ok(with_audit_detail(edit_result_to_response(app, edited)?, serde_json::json!(asked).to_string()))
 }
 
@@ -80,6 +86,7 @@ fn parse_namespace(name: String, asked: &NamespaceRequest) -> Result<NamespaceCo
         policy: policy.map_err(|error: UnknownPolicyError| invalid_namespace_error(error.to_string()))?,
         default_ttl: asked.default_ttl.as_deref().map(kv::parse_ttl).transpose()?,
         value_bytes_max: asked.max_value.as_deref().map(size).transpose()?,
+        covers_all_databases: false,
     })
 }
 
@@ -112,6 +119,7 @@ fn namespaces_response<'a>(shown: impl Iterator<Item = &'a NamespaceConfig>) -> 
         policy: it.policy.map(|policy| policy.to_string()),
         default_ttl_ms: it.default_ttl.map(|ttl| ttl.0),
         max_value_bytes: it.value_bytes_max,
+        all_databases: it.covers_all_databases,
     };
     let namespaces = shown.map(|it| (it.name.clone(), view(it))).collect_map();
     json_response(StatusCode::OK, &NamespacesView { namespaces })

@@ -245,9 +245,10 @@ error_codes! {
         hint: "stop the work, or acquire the lock again and use its new token";
     /// the cluster is a standby, or follows a Redis
     Following = "following", 409, "The cluster follows another store",
-        advice: "write to the store that it follows, or end the following: \
+        advice: "use the store that it follows, read with `consistency=stale`, or end the following: \
             [cut over](migrate/redis.md#follow-and-cut-over) or [promote](operate/standby.md)",
-        hint: "write to the store that it follows; `steadfast follow URL --cut-over` or `steadfast cluster promote` opens this one";
+        hint: "use the store that it follows, or read with consistency=stale; `steadfast follow URL --cut-over` or \
+            `steadfast cluster promote` opens this one";
     /// the user has no permission for the command, key or channel
     Forbidden = "forbidden", 403, "Permission denied",
         advice: "`steadfast user list`, `steadfast role list`",

@@ -60,14 +60,20 @@ fn a_transaction_over_its_quota_fails_whole_and_alone() {
 }
 
 #[test]
-fn a_standby_refuses_only_the_commands_and_transactions_that_write() {
+fn a_standby_serves_only_the_reads_of_clients_that_accept_stale_data() {
     for shards in [1, 3] {
         with_nodes(3, shards, async |nodes| {
             nodes.ports[0].node.admin().follow(FollowRequest::Begin, Instant::now() + PATIENCE).await.unwrap();
             let both = transactions(&["EXISTS a|EXISTS b", "INCR a|INCR b"]);
             let pipeline = format!("SET a 1\r\nEXISTS b\r\n{both}EVAL_RO \"return 7\" 1 c\r\nSET c 1\r\nEXISTS a");
-            let expected = "-READONLY :0 *2 :0 :0 -READONLY :7 -READONLY :0";
-            assert_eq!(outcomes(&nodes.ask(0, &pipeline).await), expected, "{shards} shards");
+            let expected = "+OK -READONLY :0 *2 :0 :0 -READONLY :7 -READONLY :0";
+            assert_eq!(outcomes(&nodes.ask(0, &format!("READONLY\r\n{pipeline}")).await), expected, "{shards} shards");
+            for read in
+                ["GET a", "MGET a b", "EVAL_RO \"return 7\" 1 c", "DBSIZE", "KEYS *", "SCAN 0", "XREAD STREAMS a 0"]
+            {
+                assert_eq!(outcomes(&nodes.ask(0, read).await), "-READONLY", "{read}");
+            }
+            assert_eq!(nodes.ask(0, "PING").await, "+PONG");
         });
     }
 }

@@ -1,8 +1,9 @@
-// While a shard has no leader, keys are read from whatever replica there is, and marked as such.
+// While a shard has no leader, and in a copy of another store, keys are read from any replica, and marked as such.
 
 import { note } from "./widgets.js";
 
-const consistencyNow = (status) => (status.data?.verdict === "unavailable" ? "stale" : null);
+const isCopy = (report) => report?.warnings.some((it) => it.code === "following");
+const consistencyNow = ({ data }) => (data?.verdict === "unavailable" || isCopy(data) ? "stale" : null);
 
 /** Returns the `consistency` parameter for reads. */
 export async function readConsistency(status) {
@@ -19,4 +20,4 @@ export function followQuorum(status, feed) {
 }
 
 export const staleNote = (consistency) =>
-  consistency === "stale" && note("warn", "Read without a quorum, so it may be out of date.");
+  consistency === "stale" && note("warn", "Read without a quorum, or from a copy, so it may be out of date.");
