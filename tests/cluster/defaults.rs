@@ -184,6 +184,19 @@ fn a_snapshot_on_request_erases_deleted_values_from_the_disk() {
     expect(&cluster, 0, "steadfast get other", (0, "kept"));
 }
 
+#[test]
+#[ignore = "slow"]
+fn an_erasure_covers_deletions_that_the_node_has_missed() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 2);
+    expect(&cluster, 0, "for key in $(seq 8); do steadfast put $key 4111-qzkx; done", (0, ""));
+    cluster.assert_replicas_equal();
+    cluster.nodes[2].kill();
+    expect(&cluster, 0, "for key in $(seq 8); do steadfast del $key --timeout 30s; done", (0, ""));
+    cluster.nodes[2].start();
+    eventually("it erases", || (crate::shell::run(&cluster, 2, "steadfast shard snapshot 1").0 == 0).then_some(()));
+    expect(&cluster, 0, "grep --recursive --files-with-matches --text 4111-qzkx n3", (1, ""));
+}
+
 /// A Redis that ends with the test.
 struct Redis {
     process: Child,

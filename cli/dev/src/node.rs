@@ -74,9 +74,11 @@ impl DevNode {
         Self { id, endpoint, http, peer, redis, memcached, sentinel, process, command, link: None, exit: None }
     }
 
-    /// Gives the node its share of the memory, unless the user's environment sets a limit.
+    /// Gives the node its share of the memory, unless the user's environment or settings file may set a limit.
     pub(super) fn share_memory_among(mut self, nodes: u16) -> Self {
-        let is_chosen = [MEMORY_LIMIT, "STEADFAST_MEMORY_MAX"].iter().any(|name| std::env::var_os(name).is_some());
+        let is_chosen = [MEMORY_LIMIT, "STEADFAST_MEMORY_MAX", "STEADFAST_CONFIG"]
+            .iter()
+            .any(|name| std::env::var_os(name).is_some());
         if let Some(bytes) = host_memory().default_limit_bytes().filter(|_| !is_chosen) {
             let mebibytes = (bytes >> 20) / u64::from(nodes);
             self.command.env(MEMORY_LIMIT, format!("{}MiB", mebibytes.max(MEMORY_LIMIT_MIB_MIN)));

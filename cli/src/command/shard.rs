@@ -3,14 +3,15 @@
 use indicatif::ProgressBar;
 use steadfast_client::Client;
 use steadfast_client::api::health::ShardSummary;
+use steadfast_client::api::problem::code;
 use steadfast_client::membership::Change;
 
 use super::args::{parse_node_id, parse_shard_id};
 use super::change::AwaitedChangeFlags;
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
+use super::stderr::print_stderr;
 use crate::output::CliCommandResult;
-use steadfast_client::api::problem::code;
 
 pub(super) const HELP: &str = "\
 Inspects, splits and merges shards, transfers leadership, and takes snapshots.
@@ -157,8 +158,8 @@ impl ShardSubcommand {
                 let line = if quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
                 let show = |progress: &str| line.set_message(progress.to_owned());
                 let mut taken = client.snapshot_and_erase(shard.id, show).await;
-                // A node of the previous release cannot erase.
-                if taken.as_ref().is_err_and(|error| error.has_code(code::BAD_PARAMETER)) {
+                if taken.as_ref().is_err_and(|error| error.has_code(code::UNKNOWN_PARAMETER)) {
+                    print_stderr("warning: the node runs an earlier release, which erases nothing");
                     taken = client.snapshot_with_progress(shard.id, show).await;
                 }
                 line.finish_and_clear();

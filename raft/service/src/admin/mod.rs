@@ -222,6 +222,28 @@ impl<'a> AdminHandle<'a> {
         })
     }
 
+    /// Waits until this node's replicas have all earlier writes, so that an erasure covers every acknowledged deletion.
+    /// The error is a shard that lacks some.
+    pub fn wait_for_earlier_writes(self, deadline: Instant) -> BoxFuture<'a, Result<(), ShardId>> {
+        Box::pin(async move {
+            let (began, me) = (Instant::now(), self.inner.ctx.node_id());
+            loop {
+                let table = self.inner.ctx.routing_table();
+                let own =
+                    table.cluster_map().shards().values().filter(|it| it.replicas.iter().any(|it| it.node() == me));
+                let is_behind = |shard: &ShardId| {
+                    self.inner.replicas.get(*shard).is_none_or(|it| !it.is_fresher_than(began.elapsed()))
+                };
+                // Each is asked, so that all refresh at once.
+                match own.map(|it| it.group.shard).filter(is_behind).min() {
+                    None => return Ok(()),
+                    Some(shard) if deadline <= Instant::now() => return Err(shard),
+                    Some(_) => sleep(ERASURE_POLL_INTERVAL).await,
+                }
+            }
+        })
+    }
+
     /// Begins to remove from this node's files what has been deleted or overwritten. All its replicas take snapshots.
     pub fn begin_erasure(self) {
         self.inner.ctx.directory.wal().begin_erasure();

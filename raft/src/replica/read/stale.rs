@@ -188,14 +188,16 @@ impl Shard {
         self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= age_max)
     }
 
+    /// Whether the replica has applied all that was committed `age` ago. It then asks its leader more often for a while.
+    pub fn is_fresher_than(&self, age: Duration) -> bool {
+        self.inner.freshness.record_stale_read();
+        self.inner.freshness.current_staleness_bound().is_some_and(|bound| bound <= age)
+    }
+
     /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. A follower then requests read indexes
     /// more often for a while, so that the next call can tell.
     pub(crate) fn is_leader_or_barely_stale(&self) -> bool {
-        if self.is_leader() {
-            return true;
-        }
-        self.inner.freshness.record_stale_read();
-        self.inner.freshness.current_staleness_bound().is_some_and(|age| age <= IN_STEP_STALENESS_MAX)
+        self.is_leader() || self.is_fresher_than(IN_STEP_STALENESS_MAX)
     }
 
     /// Returns the staleness that a child would admit which began from this replica now.

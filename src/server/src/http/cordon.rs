@@ -43,8 +43,13 @@ pub(super) fn admit(node: &Node, route: &HttpRoute, uri: &Uri) -> Result<Option<
         let error = RequestError::NotApplied(RequestRefusal::Restore(refusal));
         request_error_to_problem(&error, RequestKind::Read, &node.status().cluster())
     })?;
-    let lag = node.status().following_lag().unwrap_or(Duration::MAX);
-    Ok(max_staleness.map(|max_staleness| ReadOfCopy { lag, max_staleness }))
+    Ok(max_staleness.map(|max_staleness| ReadOfCopy { lag: lag(node), max_staleness }))
+}
+
+/// Returns how much older the cluster's keys may be than those of the store that it follows.
+pub(super) fn lag(node: &Node) -> Duration {
+    let is_open = node.check_reads_served(false).is_ok();
+    if is_open { Duration::ZERO } else { node.status().following_lag().unwrap_or(Duration::MAX) }
 }
 
 impl ReadOfCopy {

@@ -234,18 +234,20 @@ impl MemcachedSession {
     }
 
     async fn respond_to_executed<S>(&mut self, wire: &mut Wire<S>) {
-        while let Some((_, known)) = self.unanswered.front_mut().filter(|_| !self.must_close)
+        while let Some((_, known)) = self.unanswered.front_mut()
             && let Some(mut response) = known.take().or_else(|| self.pipeline.next_reply().map(MemcachedResponse::from))
         {
             let (request, _) = self.unanswered.pop_front().expect("it was the first");
-            if request.may_recache() {
+            if request.may_recache() && !self.must_close {
                 response = self.after_recaching(&request, response).await;
             }
             let leaves_old_value = request.is_plain_set() && response.is_out_of_memory();
             if leaves_old_value && let Err(why) = Box::pin(self.delete_old_value(&request.key)).await {
                 response = why.into();
             }
-            self.respond(&request, response, &mut wire.replies);
+            if !self.must_close {
+                self.respond(&request, response, &mut wire.replies);
+            }
             // Later requests for the key may have run before the deletion, so their responses would be wrong.
             self.must_close |= leaves_old_value && self.unanswered.iter().any(|(later, _)| later.key == request.key);
         }
@@ -343,6 +345,8 @@ impl MemcachedSession {
             {
                 response = MemcachedResponse::Error(MemcachedError::TooLarge);
             }
+            // The old value is gone.
+            MemcachedResponse::Error(_) if request.is_plain_set() && response.is_out_of_memory() => {}
             // A client that does not wait for replies would go on to read the value that it believes replaced.
             MemcachedResponse::Error(error)
                 if request.is_quiet && request.format == Format::Text && error.is_refusal() =>

@@ -303,6 +303,10 @@ fn a_set_that_is_refused_for_memory_leaves_no_old_value() {
         client.check("get n:a|", "VALUE n:a 0 3|old|END|").await;
         client.check(&store("set"), refusal).await;
         client.check("get n:a|set n:a 0 0 3|old|", "END|STORED|").await;
+        let quietly = |key| store("set").replacen("n:a 0 0 2000", &format!("{key} 0 0 2000 noreply"), 1);
+        client.check("set n:b 0 0 3|old|", "STORED|").await;
+        client.check(&(quietly("n:a") + &quietly("n:b") + "mn|"), "MN|").await;
+        client.check("get n:a n:b|set n:a 0 0 3|old|", "END|STORED|").await;
         assert!(!client.run(&(store("set") + "get n:a|")).await.contains("old"));
     });
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_state::commands::{CommandSpec, KeySpec};
+use steadfast_state::entry::meta::RestoreRefusal;
 use steadfast_state::failure::Failure;
 use steadfast_state::permissions::RequiredAccess;
 
@@ -9,15 +10,18 @@ use super::commands::{COMMANDS, is_keyless_subcommand};
 use super::session::RedisSession;
 
 impl RedisSession {
-    /// Refuses a command that would read keys behind a cordon. The shards refuse those that are `is_change`.
+    /// Refuses a command on keys behind a cordon. That includes writes, since a pop that finds nothing only reads.
     #[inline]
-    pub(super) fn check_cordon(&self, args: &[Bytes], is_change: impl FnOnce() -> bool) -> Result<(), Failure> {
+    pub(super) fn check_cordon(&self, args: &[Bytes]) -> Result<(), Failure> {
         let Err(refusal) = self.port.node.check_reads_served(self.allows_stale_reads) else { return Ok(()) };
         let has_keys = match COMMANDS.find_by_name(&args[0]) {
             Some(command) => command.permission(b"").access == RequiredAccess::Read,
             None => CommandSpec::by_name(&args[0]).is_some_and(|(_, it)| it.keys != KeySpec::NONE),
         };
-        let is_read = has_keys && !is_keyless_subcommand(args) && !is_change();
-        if is_read && !self.needs_login() { Err(refusal.into()) } else { Ok(()) }
+        if !has_keys || is_keyless_subcommand(args) || self.needs_login() {
+            return Ok(());
+        }
+        let advice = if refusal == RestoreRefusal::Following { ", or send READONLY for stale reads" } else { "" };
+        Err(Failure::from(refusal).with_suffix(advice))
     }
 }

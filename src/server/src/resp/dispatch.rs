@@ -192,7 +192,8 @@ impl RedisSession {
             Some(command) => is_never_paused(command, args),
             None => CommandSpec::by_name(&args[0]).is_none_or(|(_, it)| is_malformed(it)),
         };
-        let is_change = |args: &[Bytes]| self.is_change(args);
+        let is_change =
+            |args: &[Bytes]| is_write_command(COMMANDS.find_by_name(&args[0]), args) && !self.runs_read_only_code(args);
         let is_write = match command {
             Some(it) if it.has_flag(ConnectionCommandFlag::RunsTransaction) => self.transaction.may_write(is_change),
             _ => !self.transaction.is_open() && is_change(args),
@@ -224,10 +225,6 @@ impl RedisSession {
         }
         self.log_out_if_revoked();
         Ok(())
-    }
-
-    fn is_change(&self, args: &[Bytes]) -> bool {
-        is_write_command(COMMANDS.find_by_name(&args[0]), args) && !self.runs_read_only_code(args)
     }
 
     /// Whether a command runs a script or function that is declared with `no-writes`.
@@ -494,7 +491,7 @@ impl RedisSession {
     pub(super) fn authorize_and_classify(&mut self, mut args: Vec<Bytes>) -> ClassifiedRedisCommand {
         let is_served = if self.is_sentinel { check_sentinel_command(&args[0]) } else { Ok(()) };
         let is_allowed = is_served.and_then(|()| COMMANDS.check_acl_for_command(self, &args));
-        if let Err(why) = is_allowed.and_then(|()| self.check_cordon(&args, || self.is_change(&args))) {
+        if let Err(why) = is_allowed.and_then(|()| self.check_cordon(&args)) {
             self.mark_transaction_failed(&args[0], &args[1..]);
             self.port.counters.of_this_thread().count_rejection(&args[0], &why);
             return ClassifiedRedisCommand::Refused(why);

@@ -25,6 +25,7 @@ use steadfast_client::api::bulk::{End, FORMAT, Line, Manifest, NDJSON};
 use steadfast_client::api::header;
 use steadfast_client::api::key::to_key64;
 use steadfast_client::api::problem::Problem;
+use steadfast_client::api::units::duration_to_ms;
 use steadfast_codec::limits::{self, VALUE_BYTES_MAX};
 use steadfast_codec::types::{ClusterId, Database, LogTime, Slot};
 use steadfast_raft::node::api::{KeyContent, ListedKey, ReadConsistency, RequestError, ResponseHeader, ScanRequest};
@@ -35,6 +36,7 @@ use tokio::time::Instant;
 use super::large::{CollectionExport, CollectionExportStep, ExportError};
 use crate::http::app::{HttpConnectionContext, HttpSharedState};
 use crate::http::capacity::{HttpResourceBudgets, response_memory_problem};
+use crate::http::cordon;
 use crate::http::cursor::{KeyListCursor, key_after};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
@@ -118,7 +120,9 @@ pub(in crate::http) async fn stream_export(
     let keys = export.read_page(Instant::now() + export.params.timeout).await;
     let keys = keys.map_err(|error| list::list_error_to_problem(&error, &node.status().cluster()))?;
     let keys = keys.ok_or_else(response_memory_problem)?;
+    // The router adds the lag of a copy to the header.
     let staleness_ms = export.staleness_ms;
+    export.staleness_ms = staleness_ms.map(|ms| ms.saturating_add(duration_to_ms(cordon::lag(node))));
     let mut first = export.manifest_line(at_ms);
     first.extend_from_slice(&keys);
     let rest = stream::unfold(export, |mut export| async move {

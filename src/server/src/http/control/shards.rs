@@ -62,12 +62,19 @@ pub(in crate::http) async fn take_snapshot(
     let query = QueryParams::parse(&head.uri, &[QueryParam::Erase, QueryParam::Timeout])?;
     let deadline = started + query.timeout(SNAPSHOT_TIMEOUT_DEFAULT)?;
     let erases = query.parse_bool_param(QueryParam::Erase)?;
+    // Half of the time is left for the snapshot.
+    let halfway = started + (deadline - started) / 2;
+    let behind = if erases { node.admin().wait_for_earlier_writes(halfway).await.err() } else { None };
     let taken = node.admin().take_snapshot(shard, deadline).await;
     let goes_on = matches!(
         taken,
         Ok(_) | Err(SnapshotRequestError::StillQueued { .. } | SnapshotRequestError::StillRunning { .. })
     );
-    if erases && goes_on {
+    if let Some(behind) = behind.filter(|_| goes_on) {
+        let detail =
+            format!("this node cannot catch up with shard {behind}, so it takes the snapshot, but erases nothing");
+        return Err(ErrorCode::TooStale.with_hint(detail, "repeat this after `steadfast cluster wait --for healthy`"));
+    } else if erases && goes_on {
         node.admin().begin_erasure();
         node.admin().await_erasure(shard, deadline).await.map_err(|error| snapshot_problem(&error))?;
     }

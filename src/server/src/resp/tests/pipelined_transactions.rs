@@ -68,9 +68,7 @@ fn a_standby_serves_only_the_reads_of_clients_that_accept_stale_data() {
             let pipeline = format!("SET a 1\r\nEXISTS b\r\n{both}EVAL_RO \"return 7\" 1 c\r\nSET c 1\r\nEXISTS a");
             let expected = "+OK -READONLY :0 *2 :0 :0 -READONLY :7 -READONLY :0";
             assert_eq!(outcomes(&nodes.ask(0, &format!("READONLY\r\n{pipeline}")).await), expected, "{shards} shards");
-            for read in
-                ["GET a", "MGET a b", "EVAL_RO \"return 7\" 1 c", "DBSIZE", "KEYS *", "SCAN 0", "XREAD STREAMS a 0"]
-            {
+            for read in ["GET a", "MGET a b", "EVAL_RO \"return 7\" 1 c", "DBSIZE", "KEYS *", "SCAN 0", "BLPOP a 0"] {
                 assert_eq!(outcomes(&nodes.ask(0, read).await), "-READONLY", "{read}");
             }
             assert_eq!(nodes.ask(0, "PING").await, "+PONG");
