@@ -278,7 +278,10 @@ fn a_standby_is_promoted_only_once_its_source_is_silent() {
     let has_copy = || source.nodes[standby].responds_ok("/v1/kv/invoice?consistency=stale");
     eventually("the standby has a copy", || has_copy().then_some(()));
     expect(&source, standby, "steadfast get invoice", (9, "serves only stale reads"));
-    assert!(!source.nodes[standby].responds_ok("/v1/kv/invoice?consistency=stale&max_staleness=1ms"));
+    expect(&source, standby, "steadfast list --consistency stale", (0, "invoice"));
+    for target in ["/v1/kv/invoice?consistency=stale&max_staleness=1ms", "/v1/changes"] {
+        assert!(!source.nodes[standby].responds_ok(target), "{target}");
+    }
     eventually("it is refused", || {
         let (code, said) = crate::shell::run(&source, standby, "steadfast cluster promote");
         assert_eq!(code, 9, "{said}");

@@ -55,6 +55,7 @@ mod memcached;
 mod memcached_import;
 mod memory_limit;
 mod near_cache;
+mod neighbours;
 mod peers;
 mod pressure;
 mod process;

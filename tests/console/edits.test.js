@@ -91,14 +91,14 @@ test("an ephemeral key is shown as such, and still ends with its session after a
   assert.match(shown, /ephemeral/i);
 });
 
-test("an ephemeral key is not edited if its session is in doubt", async (t) => {
-  for (const db of [0, 1]) await commandWith(`db=${db}&session=${await openSession()}`, "SET", "twin", "old");
-  const tab = await openKey(await fixture.sharedTab(t), "twin");
-  await tab.click("Edit");
-  await editor(tab).fill("new");
-  await tab.click("Save");
-  await tab.sees(tab.dialog(), /cannot tell which session.*Nothing was changed/);
-  assert.equal(await command("GET", "twin"), "old");
+test("an ephemeral key keeps its own session beside its namesake in another database", async (t) => {
+  const sessions = [await openSession(), await openSession()];
+  for (const db of [0, 1]) await commandWith(`db=${db}&session=${sessions[db]}`, "SET", "twin", "old");
+  await edit(await openKey(await fixture.sharedTab(t), "twin"), { value: "new" });
+  await closeSession(sessions[1]);
+  assert.equal(await command("GET", "twin"), "new");
+  await closeSession(sessions[0]);
+  assert.equal(await command("EXISTS", "twin"), 0);
 });
 
 test("an edit keeps memcached's flags", async (t) => {

@@ -80,6 +80,8 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     let page = client.list(&listing, None).await?;
     println!("{} keys, and more: {}", page.items.len(), page.cursor.is_some());
     println!("{} of them are not ephemeral", client.list_lasting(&listing, None).await?.items.len());
+    let recent = Consistency::max_staleness(Duration::from_secs(5));
+    println!("{} of them a moment ago", client.list_as(&listing, None, recent).await?.items.len());
     println!("{} of them after every/m", client.list_after(&listing, b"every/m").await?.items.len());
 
     let mut watch = client.watch(b"every/", None).await?;
@@ -91,7 +93,8 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
         lines.extend_from_slice(&piece);
     }
     println!("{} keys returned", client.import(lines.clone().into(), 1, false).await?.stored);
-    println!("{} keys kept", client.import_part(lines.into(), 1, true, ImportPart::default()).await?.kept);
+    let exact = client.clone().with_imported_expiry(true);
+    println!("{} keys kept", exact.import_part(lines.into(), 1, true, ImportPart::default()).await?.kept);
     // One node's local data, for when there is no quorum.
     let stale = Consistency::max_staleness(Duration::from_secs(60));
     let export = client.export_as(b"every/", None, stale).await?;

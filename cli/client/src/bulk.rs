@@ -88,7 +88,7 @@ impl Client {
     ///
     /// After an error for which [`ClientError::import_lines`] returns a line, all lines up to that line are imported.
     pub async fn import(&self, lines: Bytes, first_line: u64, if_absent: bool) -> Result<ImportAnswer, ClientError> {
-        let mut call = import_request(import_target(first_line, if_absent), lines);
+        let mut call = import_request(self.import_target(first_line, if_absent), lines);
         if let Some(key) = &self.idempotency_key {
             call = call.with_header(header::IDEMPOTENCY_KEY, key);
         }
@@ -103,7 +103,7 @@ impl Client {
         if_absent: bool,
         part: ImportPart,
     ) -> Result<ImportAnswer, ClientError> {
-        let call = import_request(import_target(first_line, if_absent), lines);
+        let call = import_request(self.import_target(first_line, if_absent), lines);
         self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
     }
 
@@ -111,7 +111,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn revisions_for_import(&self) -> Result<String, ClientError> {
         // A blank line stores nothing, but cannot stand in place of the manifest.
-        let call = import_request(import_target(3, false), Bytes::from_static(b"\n"));
+        let call = import_request(self.import_target(3, false), Bytes::from_static(b"\n"));
         let answer = self.send(ApiRequest { mutates: false, ..call }.with_header(header::IMPORT_SINCE, "now")).await?;
         let revisions = answer.headers.get(header::IMPORT_SINCE).and_then(|it| it.to_str().ok()).map(str::to_owned);
         let why = "named no revisions of its shards".to_owned();
@@ -127,20 +127,28 @@ impl Client {
         resend: ImportResend<'_>,
         part: ImportPart,
     ) -> Result<ImportAnswer, ClientError> {
-        let call = import_request(import_target(first_line, resend.if_absent), lines)
+        let call = import_request(self.import_target(first_line, resend.if_absent), lines)
             .with_header(header::IMPORT_SINCE, resend.revisions)
             .with_header(header::IMPORT_IN_DOUBT, if resend.stores_undecided { "store" } else { "skip" });
         self.send(call.with_header(header::IMPORT_PART, &part.header_value())).await?.parse_json(true)
     }
-}
 
-fn import_target(first_line: u64, if_absent: bool) -> String {
-    let mut target = IMPORT_PATH.to_owned();
-    append_query_parameter(&mut target, "first_line", &first_line.to_string());
-    if if_absent {
-        append_query_parameter(&mut target, "if_absent", "true");
+    /// Returns a client whose imports give no key its namespace's default TTL, if `keeps`. The node must run 0.7 or later.
+    #[must_use]
+    pub fn with_imported_expiry(self, keeps: bool) -> Self {
+        Self { keeps_imported_expiry: keeps, ..self }
     }
-    target
+
+    fn import_target(&self, first_line: u64, if_absent: bool) -> String {
+        let mut target = IMPORT_PATH.to_owned();
+        append_query_parameter(&mut target, "first_line", &first_line.to_string());
+        for (name, is_set) in [("if_absent", if_absent), ("keep_expiry", self.keeps_imported_expiry)] {
+            if is_set {
+                append_query_parameter(&mut target, name, "true");
+            }
+        }
+        target
+    }
 }
 
 fn import_request(target: String, lines: Bytes) -> ApiRequest {

@@ -122,6 +122,8 @@ pub struct Client {
     idempotency_key: Option<String>,
     /// The client's own idempotency keys. `None`: it adds none to its writes, and does not repeat them.
     key_pool: Option<Arc<idempotency::IdempotencyKeyPool>>,
+    /// Whether an imported key without a TTL stays so, whatever its namespace's default.
+    keeps_imported_expiry: bool,
     /// Whether forwarding is disabled.
     direct: bool,
     /// `None`: requests go to the endpoints, which forward them.
@@ -172,6 +174,7 @@ impl Client {
             outer_fences: Vec::new(),
             session: None,
             idempotency_key: None,
+            keeps_imported_expiry: false,
             key_pool: Some(Arc::default()),
             direct,
             router,

@@ -181,11 +181,14 @@ pub struct ListKeysCliArgs {
     /// Include values
     #[arg(long)]
     values: bool,
+
+    #[command(flatten)]
+    reading: ConsistencyFlags,
 }
 
 impl ListKeysCliArgs {
     pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
-        let (prefix, values) = (self.prefix.into_vec(), self.values);
+        let (prefix, values, level) = (self.prefix.into_vec(), self.values, self.reading.to_consistency(None)?);
         let (style, is_table) = (TerminalStyle::for_stdout(globals.no_color), globals.output == OutputFormat::Table);
         let mut left = self.limit.or((is_table && style.is_terminal).then_some(PAGE_MAX));
         // Names are printed page by page, so that any number of them takes little memory.
@@ -193,7 +196,7 @@ impl ListKeysCliArgs {
         let mut all = ListAnswer::default();
         loop {
             let listing = Listing { prefix: prefix.clone(), values, limit: left.map(|left| left.min(PAGE_MAX)) };
-            let page = client.list(&listing, all.cursor.as_deref()).await?;
+            let page = client.list_as(&listing, all.cursor.as_deref(), level).await?;
             left = left.map(|left| left.saturating_sub(u32::try_from(page.items.len()).unwrap_or(u32::MAX)));
             all.items.extend(page.items);
             (all.cursor, all.shards) = (page.cursor, page.shards);

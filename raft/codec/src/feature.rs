@@ -37,6 +37,12 @@ features! {
     AutoShardsAtBootstrap: V0_7,
     /// A listing can leave out ephemeral keys.
     ListsOfLastingKeys: V0_7,
+    /// Entries hold the messages of scripts and transactions.
+    LoggedMessages: V0_7,
+    /// A value can be marked as memcached's, and a flush can spare the others.
+    MemcachedItems: V0_7,
+    /// `OBJECT SESSION` names the session of an ephemeral key.
+    SessionsOfKeys: V0_7,
     /// A namespace can cover all databases.
     NamespacesInAllDatabases: V0_7,
     /// Published messages are numbered, so that they can be sent to a node again.

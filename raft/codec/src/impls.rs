@@ -202,17 +202,24 @@ encoding!(for Slot,
 /// In the length of a value, since 0.3: its metadata precedes its bytes.
 const HAS_METADATA: usize = 1 << 31;
 
-layout!(struct ValueMetadata { flags, is_stale, is_claimed });
+/// In the length of a value, since 0.7: [`ValueMetadata::is_item`].
+const IS_ITEM: usize = 1 << 30;
+
+encoding!(for ValueMetadata, |it, out| (it.flags, it.is_stale, it.is_claimed).put(out), |input| {
+    let (flags, is_stale, is_claimed) = input.read()?;
+    Ok(Self { flags, is_stale, is_claimed, is_item: false })
+});
 
 impl Value {
     /// Encodes bytes and their metadata as a `Value`, without building one.
     #[inline]
     pub fn encode_parts(bytes: &[u8], metadata: ValueMetadata, out: &mut impl ByteSink) {
-        if metadata.is_default() {
-            out.put_len32(bytes.len());
-        } else {
-            out.put_len32(bytes.len() | HAS_METADATA);
+        let head = bytes.len() | if metadata.is_item { IS_ITEM } else { 0 };
+        if metadata.has_fields() {
+            out.put_len32(head | HAS_METADATA);
             metadata.put(out);
+        } else {
+            out.put_len32(head);
         }
         out.put_raw(bytes);
     }
@@ -220,12 +227,13 @@ impl Value {
 
 encoding!(for Value, |value, out| Value::encode_parts(value.as_bytes(), value.metadata(), out), |input| {
     let head = input.read::<u32>()? as usize;
-    let (len, has_metadata) = (head & !HAS_METADATA, head & HAS_METADATA != 0);
+    let (len, has_metadata) = (head & !(HAS_METADATA | IS_ITEM), head & HAS_METADATA != 0);
     let len = crate::check_limit(len, limits::LARGE_VALUE_BYTES_MAX, "value")?;
     let metadata: ValueMetadata = if has_metadata { input.read()? } else { ValueMetadata::default() };
     if has_metadata && metadata.is_default() {
         return Err(DecodeError::OutOfBounds { what: "metadata of a value" });
     }
+    let metadata = ValueMetadata { is_item: head & IS_ITEM != 0, ..metadata };
     Ok(Value::try_from(input.read_raw(len)?).expect("its length was checked").with_metadata(metadata))
 });
 

@@ -132,6 +132,8 @@ pub struct ValueMetadata {
     pub is_stale: bool,
     /// A client has been told to replace the value.
     pub is_claimed: bool,
+    /// A memcached client has stored the value. Flags other than 0 say so too, and then this stays unset.
+    pub is_item: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -319,7 +321,23 @@ impl ValueMetadata {
 
     /// Returns the metadata of a value that was changed in part: it is still serialized the same way.
     pub fn after_change(self) -> Self {
-        Self { flags: self.flags, ..Self::default() }
+        Self { flags: self.flags, is_item: self.is_item, ..Self::default() }
+    }
+
+    /// Whether it needs more than the one bit of `is_item`.
+    pub fn has_fields(self) -> bool {
+        !Self { is_item: false, ..self }.is_default()
+    }
+
+    /// Returns the metadata as backups and change streams hold it. A claim means nothing in another cluster, and only
+    /// items have one, so its flag stands for `is_item` there. That keeps them readable by earlier releases.
+    pub fn for_backup(self) -> Self {
+        Self { is_claimed: self.is_claimed || self.is_item, is_item: false, ..self }
+    }
+
+    /// Returns what the metadata becomes in the cluster that it is copied to.
+    pub fn restored(self) -> Self {
+        Self { is_claimed: false, is_item: (self.is_claimed || self.is_item) && self.flags == 0, ..self }
     }
 }
 

@@ -112,6 +112,7 @@ impl StateMachineAdapter {
             self.replica.hashes.keep_if_asked(&committed, &content);
             // Followers record the outcomes too, since the next leader may be asked for them.
             self.replica.record_outcomes(&committed, &replies);
+            self.replica.record_messages((&committed, &replies), &content.state, responder.is_some(), &self.time);
             self.replica.wake_watchers_and_update_usage(&committed, &content, changes);
 
             // While memory is short, a leader pauses before its next proposal, and a follower here.
@@ -146,7 +147,7 @@ impl StateMachineAdapter {
 
         // Only this task changes the content, so the copy stays current.
         let mut content: AppliedReplicaState = replica.read_content().clone();
-        let has_clients = responder.is_some();
+        let (has_clients, time) = (responder.is_some(), Arc::clone(&self.time));
         let apply = move || {
             let ApplyOutcome { replies, mut changes } = replica.apply_entry(&committed, &mut content);
             if has_clients {
@@ -155,6 +156,7 @@ impl StateMachineAdapter {
             let before = std::mem::replace(&mut *replica.write_content(), content.clone());
             replica.hashes.keep_if_asked(&committed, &content);
             replica.record_outcomes(&committed, &replies);
+            replica.record_messages((&committed, &replies), &content.state, has_clients, &time);
             replica.wake_watchers_and_update_usage(&committed, &content, changes);
             Ok::<_, io::Error>((ApplyProgress::from_content(&content), replies, before))
         };

@@ -5,7 +5,7 @@ use std::io;
 use openraft::StoredMembership;
 use openraft::entry::EntryPayload;
 use steadfast_codec::DecodeError;
-use steadfast_codec::types::{LogPosition, LogTime, Revision};
+use steadfast_codec::types::{LogPosition, LogTime, ReplicaId, Revision};
 use steadfast_state::entry::tag::{TaggedCommand, decode_tagged_entry};
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands};
 use steadfast_state::machine::release::CommandTooNewError;
@@ -92,6 +92,11 @@ impl CommittedEntry {
         to_log_position(&self.id)
     }
 
+    /// Returns the replica whose term begins with this entry, if one does.
+    pub(super) fn new_leader(&self) -> Option<ReplicaId> {
+        matches!(self.change, CommittedPayload::Blank).then(|| self.position().term.leader)
+    }
+
     /// Returns the entry's commands. `None` for a blank or membership entry.
     pub(super) fn command_batch(&self) -> Option<&TimestampedLogCommands> {
         if let CommittedPayload::State(entry) = &self.change { Some(entry) } else { None }
@@ -112,7 +117,10 @@ impl AppliedReplicaState {
             self.membership.clone_from(membership);
         }
         self.position = Some(committed.position());
-        committed.command_batch().map(|entry| self.state.apply_entry(entry, marked_revision)).unwrap_or_default()
+        let Some(entry) = committed.command_batch() else { return ApplyOutcome::default() };
+        let outcome = self.state.apply_entry(entry, marked_revision);
+        self.state.count_messages(&committed.tags, &outcome.replies);
+        outcome
     }
 }
 

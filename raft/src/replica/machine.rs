@@ -14,7 +14,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
-use steadfast_codec::types::{GroupId, Key, LogPosition, LogTime, Revision, ShardId};
+use steadfast_codec::types::{GroupId, Key, LogPosition, LogTime, ReplicaId, Revision, ShardId};
 use steadfast_io::snapshot::{DiskIoThreadMode, SnapshotError};
 use steadfast_state::commands::key::cursors::ShardScanCursors;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -38,6 +38,7 @@ use super::idle_times::IdleTimes;
 use super::load::WrittenSlots;
 use super::log::RaftLogStore;
 use super::marks::{AppliedMark, KeptMarks, WriteJournal};
+use super::messages::{MessageOutbox, ShardMessages};
 use super::outcomes::WriteOutcomes;
 use super::recency::KeyRecencyTable;
 use super::snapshots::ShardSnapshots;
@@ -87,6 +88,9 @@ pub struct SharedReplicaState {
     pub(super) has_remote_budget: AtomicBool,
     pub(super) written_slots: WrittenSlots,
     pub(super) outcomes: Arc<Mutex<WriteOutcomes>>,
+    pub(super) messages: Mutex<ShardMessages>,
+    /// This replica, by which it knows the first entry of its own term.
+    me: Option<ReplicaId>,
     evicted: AtomicU64,
     expired: AtomicU64,
     expired_fields: AtomicU64,
@@ -166,6 +170,8 @@ impl SharedReplicaState {
             has_remote_budget: AtomicBool::new(false),
             written_slots: WrittenSlots::default(),
             outcomes: Arc::new(Mutex::new(outcomes)),
+            messages: Mutex::default(),
+            me: None,
             evicted: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             expired_fields: AtomicU64::new(0),
@@ -182,6 +188,11 @@ impl SharedReplicaState {
 
     pub(super) fn with_scripts(mut self, runner: ScriptRunner, cursors: ShardScanCursors) -> Self {
         (self.script_runner, self.cursors) = (runner, cursors.into());
+        self
+    }
+
+    pub(super) fn with_outbox(mut self, me: ReplicaId, outbox: MessageOutbox) -> Self {
+        (self.me, self.messages) = (Some(me), Mutex::new(ShardMessages::new(outbox)));
         self
     }
 
@@ -327,6 +338,25 @@ impl SharedReplicaState {
     pub(super) fn record_outcomes(&self, committed: &CommittedEntry, replies: &[LogCommandReply]) {
         if !committed.tags.is_empty() {
             self.lock_outcomes().record(&committed.tags, replies);
+        }
+    }
+
+    /// Keeps the messages of an entry that was just applied to `state`, and has the leader publish them.
+    pub(super) fn record_messages(
+        &self,
+        (committed, replies): (&CommittedEntry, &[LogCommandReply]),
+        state: &ShardStateMachine,
+        is_proposer: bool,
+        time: &ShardClock,
+    ) {
+        if state.message_count() == 0 {
+            return;
+        }
+        let mut messages = self.messages.lock();
+        messages.record(self.group.shard, (&committed.tags, replies), state, is_proposer);
+        if committed.new_leader().is_some_and(|leader| Some(leader) == self.me) {
+            let now = time.current_log_time().unwrap_or_else(|| LogTime(time.system_clock().wall_ms()));
+            messages.take_over(self.group.shard, state, now);
         }
     }
 

@@ -53,6 +53,7 @@ mod lookup_counts;
 pub mod machine;
 pub mod marks;
 pub mod membership;
+pub mod messages;
 pub mod namespaces;
 pub mod network;
 pub mod outcomes;
@@ -158,6 +159,7 @@ pub(crate) struct ShardOpenParams {
     pub headroom: MemoryHeadroom,
     pub cursors: ShardScanCursors,
     pub waits: KeyWaitQueues,
+    pub outbox: messages::MessageOutbox,
     pub marks: marks::KeptMarks,
     pub node_hits: Arc<hits::HitCounters>,
     pub idle_times: Arc<idle_times::IdleTimes>,
@@ -242,6 +244,7 @@ impl Shard {
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
         let replica = SharedReplicaState::new(group, content, thread, parts.capacity, history).with_waits(parts.waits);
+        let replica = replica.with_outbox(me, parts.outbox);
         let replica = replica.with_marks(parts.marks).with_node_counts(parts.node_hits, parts.idle_times);
         let replica = Arc::new(replica.with_scripts(parts.script_runner, parts.cursors).with_headroom(parts.headroom));
         let store = RaftLogStore { log: log.clone(), gate: network.gate.clone() };

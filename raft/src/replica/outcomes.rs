@@ -74,6 +74,7 @@ impl WriteOutcomes {
             let result = match (result, &reply.result) {
                 (TaggedResult::Precomputed(result), found) if found.is_accepted() => Some(WriteResult::clone(result)),
                 (TaggedResult::TooLarge, found) if found.is_accepted() => None,
+                (TaggedResult::Publishing { result, .. }, found) if found.is_accepted() => result.as_deref().cloned(),
                 (TaggedResult::OfCommand, LogCommandResult::Write(result)) => Some(result.clone()),
                 (TaggedResult::Precomputed(result), LogCommandResult::Locked)
                     if Mutant::ScriptIgnoresLocks.is_enabled() =>

@@ -122,6 +122,13 @@ impl<Q: ReadQueryWireCodec> ShardCodec for ReadRequest<Q> {
     }
 }
 
+/// Refuses a client's fresh read of a closed shard, which the node that has taken it may not know to be closed.
+fn check_cordon(read: &ReadRequest<impl ReadQueryWireCodec>, shard: &Shard) -> Result<(), RequestRefusal> {
+    let Err(refusal) = shard.read_applied_state().state.cluster_map().admit_read(false) else { return Ok(()) };
+    let is_served = read.allows_any_replica() || read.query.calls().iter().any(RedisCall::is_unnamed);
+    if is_served { Ok(()) } else { Err(RequestRefusal::Restore(refusal)) }
+}
+
 impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     fn destination(&self) -> ShardDestination {
         ShardDestination::OwnerOf(self.query.slot().expect("a client's read concerns a key"))
@@ -145,6 +152,7 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        check_cordon(self, shard)?;
         read_shard(shard, &self.query, self.consistency, deadline).await.map_err(|it| router.map_read_error(shard, it))
     }
 
@@ -157,6 +165,7 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     ) -> AttemptResult<Self::Response> {
         let wants_quorum = self.consistency == ReadConsistency::Linearizable;
         if wants_quorum && sender.is_some_and(|sender| shard.has_majority_with(sender)) {
+            check_cordon(self, shard)?;
             // This only holds the read back while its connection has no room for responses.
             wait_for_second_poll().await;
             shard.read_confirmed(&self.query, deadline).await.map_err(|it| router.map_read_error(shard, it))

@@ -48,6 +48,16 @@ const LEADER_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long a node without a replica goes by what it was told of the leader, when it retries a request.
 const RETRY_LEADER_AGE_MAX: Duration = Duration::from_millis(20);
 
+tokio::task_local! {
+    static OUTCOME_DEADLINE: Option<Instant>;
+}
+
+/// Runs `writes`. If one is in doubt at its own deadline, this node goes on asking for its outcome until `deadline`, but
+/// does not send it again.
+pub fn with_outcome_deadline<F: Future>(deadline: Option<Instant>, writes: F) -> impl Future<Output = F::Output> {
+    OUTCOME_DEADLINE.scope(deadline, writes)
+}
+
 /// One attempt of a write, with the tag by which its outcome can be looked up. A write for shard 0 spans shards, and
 /// shard 0's leader coordinates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -182,6 +192,7 @@ impl RequestRouter {
 
         // The write may or may not be applied, so sending it again could make it count twice. Ask for its outcome.
         let deadline = self.ctx.stalls.extend(attempt.started, deadline);
+        let deadline = OUTCOME_DEADLINE.try_with(|it| *it).ok().flatten().map_or(deadline, |it| it.max(deadline));
         if deadline <= Instant::now() {
             return Err(doubt.into());
         }
@@ -323,6 +334,9 @@ impl ShardRequest for OutcomeQuery {
         let term = term.ok_or(ServeAttemptError::Retry(None))?;
 
         let outcome = shard.write_outcomes().find(self.id, self.sent_after);
+        if let WriteOutcome::Applied((result, ..)) = &outcome {
+            router.replicas.messages.wait_for_messages_of(result, deadline).await;
+        }
         Ok(outcome.map(|(result, applied, log_time)| {
             let header = router.leader_header(shard, term, applied, log_time);
             ShardResponse::new(header, FreshnessGuarantee::Linearizable, result)

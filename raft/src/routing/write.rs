@@ -233,6 +233,7 @@ impl RequestRouter {
             } else if response.body.was_undone_by(FailureKind::Locked) {
                 has_met_lock = true;
             } else {
+                self.replicas.messages.wait_for_messages_of(&response.body, deadline).await;
                 return Ok(response);
             }
         }

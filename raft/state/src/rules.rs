@@ -191,6 +191,9 @@ rules! {
         /// A cordon that is raised refuses reads too, and a snapshot can say so, or that a namespace covers all
         /// databases. Before, a cordon refused only writes.
         CordonRefusesReads,
+        /// memcached's commands mark the strings that they store, and a restored string has no claim. Before, none had a
+        /// mark.
+        MemcachedItemsAreMarked,
     ],
 }
 

@@ -30,7 +30,7 @@ const MOVING_BOUND: Duration = Duration::from_secs(180);
 const RESTORES_MAX: usize = 2;
 /// Deletes the miss leases, which no command shows, and returns the memory of all keys.
 /// It makes few calls, since each may be a round trip within a short `redis_timeout_ms`.
-const USAGE_SCRIPT: &str = "local sum = 0 for _, db in ipairs({0, 1, 9}) do redis.call('SELECT', db) \
+const USAGE_SCRIPT: &str = "local sum = 0 for _, db in ipairs({0, 1, 2, 9}) do redis.call('SELECT', db) \
     local exists, missing = {}, {} for _, key in ipairs(redis.call('KEYS', '*')) do \
     exists[key] = true sum = sum + redis.call('MEMORY', 'USAGE', key) end \
     for _, key in ipairs(ARGV) do if not exists[key] then missing[#missing + 1] = key end end \

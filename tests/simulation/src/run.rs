@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::audit::Audit;
 use crate::clients::observers::Observer;
 use crate::clients::slot_maps::SlotMapReader;
+use crate::clients::subscribers::MessageJudge;
 use crate::clients::{ClientProfile, Clients, Connection, Exchange};
 use crate::cluster::SimCluster;
 use crate::cluster::bootstrap::{bootstrap_cluster, check_that_lost_majority_waits};
@@ -142,8 +143,15 @@ async fn simulate(script: &Script, clients: &Arc<Clients>) -> Evidence {
     }
     let declared = script.lines.iter().filter(|line| line.declares_client());
     let profiles = declared.map(|line| ClientProfile::new(&line.actor, &line.words[1..]));
+    let (messengers, profiles): (Vec<_>, Vec<_>) =
+        profiles.partition(|it| it.options.has("subscriber") || it.options.has("publisher"));
+    let changes_shards = ["split", "merge", "/cluster/shards"].iter().any(|it| script.mentions(it));
+    let has_two_logs = script.mentions("by=shards") && script.mentions("by=script") || changes_shards;
+    let messages = MessageJudge::new(clients, !has_two_logs || script.lines_of(FAULT).all(|it| it.is_reshard()));
+    let has_messages = !messengers.is_empty();
+    background.extend(messengers.into_iter().map(|it| runtime::spawn(Box::pin(Arc::clone(&messages).run(it)))));
     let (observers, profiles): (Vec<_>, _) =
-        profiles.partition(|it| it.options.has("watch") || it.options.has("near-cache"));
+        profiles.into_iter().partition(|it| it.options.has("watch") || it.options.has("near-cache"));
     let observers: Vec<_> = observers.into_iter().map(|profile| Observer::new(clients, profile)).collect();
     background.extend(observers.iter().map(|observer| runtime::spawn(Box::pin(Arc::clone(observer).run()))));
     let find_idle =
@@ -152,6 +160,9 @@ async fn simulate(script: &Script, clients: &Arc<Clients>) -> Evidence {
     let (started_ms, registers) = (cluster.history.now_ms(), has_registers.then(|| cluster.start_registers()));
     let connections = Box::pin(run_actors(script, clients, profiles)).await;
     cluster.stop_registers(registers.unwrap_or_default()).await;
+    if has_messages {
+        messages.stop_publishers().await;
+    }
     // A dump is a script of a hundred calls, many of them to other nodes.
     cluster.network.make_fast();
     let is_at_rest = audit.wait_for_rest().await;
@@ -164,6 +175,8 @@ async fn simulate(script: &Script, clients: &Arc<Clients>) -> Evidence {
         }
         Box::pin(audit.read_everything(!may_have_lost_time)).await;
         Box::pin(audit.check_copies(&observers, connections)).await;
+        audit.eventually(TIME_EXCHANGE * 3, async || messages.find_gap()).await;
+        messages.check_open_connections();
         background.drain(1..).for_each(|observer| observer.abort());
         Box::pin(audit.check_memory()).await;
         if let Some(reader) = &map_reader {

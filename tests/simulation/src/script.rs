@@ -102,6 +102,11 @@ impl Line {
         ["split", "merge"].contains(&&*self.words[0])
     }
 
+    /// Whether a line of the faults only splits or merges.
+    pub(crate) fn is_reshard(&self) -> bool {
+        ["split", "merge"].contains(&&*self.words[0])
+    }
+
     pub(crate) fn declares_client(&self) -> bool {
         self.words.first().is_some_and(|word| word == "connect")
     }

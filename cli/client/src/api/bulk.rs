@@ -61,6 +61,9 @@ pub struct LineOf<Items> {
     /// Whether a memcached client has marked the value as stale.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stale: bool,
+    /// Whether a memcached client has stored the value, so that `flush_all` deletes it. Other `flags` than 0 say so too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub memcached: bool,
     /// The type of what the key holds, where that is no plain value: `hash`, `list`, `set`, `stream`, `zset` or `MBbloom--`.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,

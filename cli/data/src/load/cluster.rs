@@ -2,6 +2,7 @@
 //!
 //! A request that fails may have been applied. The checkpoint tells: it is then the one that the request carried.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use steadfast_service::admin::restore::ClusterSettings;
 use steadfast_service::events::pubsub::notifications::NotifyFlags;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::Failure;
+use steadfast_state::rules::Rule;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
@@ -40,6 +42,8 @@ pub(crate) struct TargetCluster {
     client: Client,
     /// `None`: requests are repeated for as long as the cluster is unavailable.
     patience: Option<Duration>,
+    /// What [`Self::check_release`] has found.
+    release: OnceLock<ReleaseVersion>,
 }
 
 /// Who sends a batch, which decides how the cluster's cordon treats it.
@@ -108,7 +112,7 @@ impl BatchSender {
 
 impl TargetCluster {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, patience: Some(PATIENCE) }
+        Self { client, patience: Some(PATIENCE), release: OnceLock::new() }
     }
 
     pub(crate) fn with_patience(self, patience: Option<Duration>) -> Self {
@@ -154,8 +158,13 @@ impl TargetCluster {
         match self.ask_for(&FollowRequest::Release).await {
             Ok(release) if release < ReleaseVersion::PREVIOUS => Err(LoadError::OldRelease),
             Err(LoadError::Cluster(error)) if is_unknown_request(&error) => Err(LoadError::OldRelease),
-            answer => answer,
+            answer => answer.inspect(|release| _ = self.release.set(*release)),
         }
+    }
+
+    /// Whether the cluster is known to be older than a rule.
+    pub(crate) fn lacks(&self, rule: Rule) -> bool {
+        self.release.get().is_some_and(|release| !rule.holds_in(*release))
     }
 
     /// Does the same for a user who need not be an administrator. Returns whether it is one.

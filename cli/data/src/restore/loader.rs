@@ -7,6 +7,7 @@ use steadfast_state::commands::following::patch::calls_that_store;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::keyspace::checkpoints::MAIN_CHECKPOINT;
 use steadfast_state::machine::StoredKeyValue;
+use steadfast_state::rules::Rule;
 use steadfast_state::values::collection::KeyContent;
 use steadfast_sys::mutant::Mutant;
 
@@ -59,12 +60,12 @@ impl<'a> KeyLoader<'a> {
     /// Returns whether the key has yet to expire. If not, it still replaces what the cluster has under its name.
     pub(crate) async fn store(&mut self, stored: &StoredKeyValue, now: LogTime) -> Result<bool, LoadError> {
         let content = match stored.content().without_expired(now) {
-            // A claim is a client's of the other cluster. If it stayed, nobody would replace the item.
-            KeyContent::Value(value) => {
-                let metadata = ValueMetadata { is_claimed: false, ..value.metadata() };
+            // Such a cluster would keep the claim of another cluster's client, and nobody would replace the item.
+            KeyContent::Value(value) if self.cluster.lacks(Rule::MemcachedItemsAreMarked) => {
+                let metadata = ValueMetadata { is_claimed: false, is_item: false, ..value.metadata() };
                 KeyContent::Value(value.with_metadata(metadata))
             }
-            collection @ KeyContent::Collection(_) => collection,
+            content @ (KeyContent::Value(_) | KeyContent::Collection(_)) => content,
         };
         let mut patches = Vec::new();
         calls_that_store(&stored.to_key(), &content, stored.deadline(), &mut |patch| patches.push(patch));

@@ -15,7 +15,7 @@ use steadfast_client::api::backup::{RestoreTarget, StartedRestore};
 use steadfast_client::api::routing::{Routing, Shard};
 use steadfast_client::transport::{Request, Response, Transport};
 use steadfast_codec::Encode;
-use steadfast_codec::types::{Database, LogTime, NodeId, ReleaseVersion, Slot, ValueMetadata};
+use steadfast_codec::types::{Database, LogTime, NodeId, ReleaseVersion, Slot};
 use steadfast_raft::node::api::{BootstrapRequest, KeyContent};
 use steadfast_server::simulated::HttpTestConnection;
 use steadfast_service::Node;
@@ -128,7 +128,7 @@ fn live_key(stored: &StoredKeyValue, now: LogTime) -> Option<(KeyName, (KeyConte
     let mut content = stored.content().without_expired(now);
     // A claim is a client's, whose CAS value means nothing elsewhere. It must end, or nobody would replace the item.
     if let KeyContent::Value(value) = &mut content {
-        *value = value.clone().with_metadata(ValueMetadata { is_claimed: false, ..value.metadata() });
+        *value = value.clone().with_metadata(value.metadata().restored());
     }
     stored.exists_at(now).then(|| ((stored.db(), Bytes::copy_from_slice(stored.key())), (content, stored.deadline())))
 }

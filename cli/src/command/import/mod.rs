@@ -15,6 +15,8 @@ use flate2::Crc;
 use indicatif::ProgressBar;
 use steadfast_client::api::bulk::{ImportAnswer, ImportPart, Line};
 use steadfast_client::{Client, ClientError};
+use steadfast_codec::Feature;
+use steadfast_codec::types::ReleaseVersion;
 
 use self::checkpoint::{ImportCheckpoint, ImportCheckpointFile};
 use self::error::unusable_source_error;
@@ -322,7 +324,11 @@ impl ImportCliArgs {
         let mut all = ImportAnswer { lines: source.lines_read, ..ImportAnswer::default() };
         let [low, high, ..] = RandomState::new().hash_one(()).to_le_bytes();
         let mut place = ImportPart { import_id: u16::from_le_bytes([low, high]), ..ImportPart::default() };
-        let mut sender = PartSender::new(client, keeper, self.if_absent, self.in_doubt);
+        // A node of 0.6 knows no marks of items, and keeps no expiry. If none answers, the first part fails with the cause.
+        let release = client.version().await.ok().and_then(|it| ReleaseVersion::parse(&it.version));
+        let is_current = release.is_none_or(|it| it.has(Feature::MemcachedItems));
+        is_current.then(|| source.mark_items());
+        let mut sender = PartSender::new(client.clone(), keeper, self.if_absent, self.in_doubt);
         loop {
             let (first_line, mut part) = (source.lines_read + 1, Vec::new());
             while source.lines_read + 1 - first_line < REQUEST_LINES_MAX && part.len() < REQUEST_BYTES_MAX {
@@ -336,6 +342,7 @@ impl ImportCliArgs {
                 break;
             }
             source.check_goes_to(self.db)?;
+            sender.client = sender.client.with_imported_expiry(is_current && source.is_of_store());
             if !self.allow_eviction {
                 evictions::check_room(client, &part, all.lines).await?;
             }

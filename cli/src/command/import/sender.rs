@@ -36,7 +36,7 @@ pub(super) enum InDoubtChoice {
 }
 
 pub(super) struct PartSender<'a> {
-    client: &'a Client,
+    pub(super) client: Client,
     keeper: &'a ImportCheckpointFile,
     if_absent: bool,
     in_doubt: Option<InDoubtChoice>,
@@ -52,7 +52,7 @@ pub(super) struct PartSender<'a> {
 
 impl<'a> PartSender<'a> {
     pub(super) fn new(
-        client: &'a Client,
+        client: Client,
         keeper: &'a ImportCheckpointFile,
         if_absent: bool,
         in_doubt: Option<InDoubtChoice>,

@@ -61,6 +61,8 @@ pub(super) struct ImportSource {
     pub(super) passed_over_at: Option<u64>,
     /// The database that was exported, if it was only one.
     exported_db: Option<u8>,
+    /// Whether a manifest has named a cluster.
+    has_exporter: bool,
     merged: Option<MergedDatabases>,
 }
 
@@ -138,6 +140,7 @@ impl ImportSource {
             skipping: false,
             passed_over_at: None,
             exported_db: None,
+            has_exporter: false,
             merged: None,
         }
     }
@@ -145,6 +148,19 @@ impl ImportSource {
     /// Whether the source is an export, which has an end marker.
     pub(super) fn is_export(&self) -> bool {
         matches!(self.input, ImportFormatReader::Export(_))
+    }
+
+    /// Whether the keys come from a store, where those without a TTL did not expire. Of an export that is known once its
+    /// first line is read.
+    pub(super) fn is_of_store(&self) -> bool {
+        self.has_exporter || matches!(self.input, ImportFormatReader::Rdb(_) | ImportFormatReader::Server(_))
+    }
+
+    /// Has a memcached's items marked as such, which a node of an earlier release would refuse.
+    pub(super) fn mark_items(&mut self) {
+        if let ImportFormatReader::Memcached(server) = &mut self.input {
+            server.marks_items = true;
+        }
     }
 
     /// Returns what the user should know of how the source is read, such as that a CSV file has no header.
@@ -410,6 +426,7 @@ impl ImportSource {
         } else if let Ok(line) = serde_json::from_slice::<Line>(line) {
             // Hand-written lines may have other whitespace.
             self.keys += u64::from(line.key.is_some() || line.key64.is_some());
+            self.has_exporter |= line.export.as_ref().is_some_and(|manifest| !manifest.cluster.is_empty());
             self.exported_db = line.export.and_then(|manifest| manifest.db).or(self.exported_db);
             self.end = line.end.map(|end| end.keys).or(self.end);
         }

@@ -44,8 +44,8 @@ impl CollectionExportEncoder {
 
 /// Returns the export line of a string, without its TTL, and without the mark that a client is fetching it anew.
 pub fn string_line(key: &[u8], value: &Value) -> Line {
-    let ValueMetadata { flags, is_stale, is_claimed: _ } = value.metadata();
-    Line { flags, stale: is_stale, ..Line::of(key, value.as_bytes()) }
+    let ValueMetadata { flags, is_stale, is_item, is_claimed: _ } = value.metadata().restored();
+    Line { flags, stale: is_stale, memcached: is_item, ..Line::of(key, value.as_bytes()) }
 }
 
 /// Returns a line with the expiry of a key that has `ttl` left at `now_ms`. If the `deadline` in the key's shard is

@@ -146,7 +146,9 @@ fn parse_key_line(line: RawImportLine, default_db: Database) -> Result<ImportLin
         (Some(ms), None) => return Err(ImportLineError::Malformed(format!("ttl_ms cannot be {ms}"))),
     };
     let key = parse_key(line.db, default_db, line.key, line.key64)?;
-    let metadata = ValueMetadata { flags: line.flags, is_stale: line.stale, is_claimed: false };
+    let metadata =
+        ValueMetadata { flags: line.flags, is_stale: line.stale, is_claimed: false, is_item: line.memcached }
+            .restored();
     let content = match (line.kind, line.items) {
         (None, None) if !line.more => {
             let bytes = parse_text_or_base64(line.value, line.value64, "value").map_err(ImportLineError::BadValue)?;

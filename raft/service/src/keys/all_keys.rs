@@ -5,7 +5,7 @@ use futures_util::future::{BoxFuture, join_all, try_join_all};
 use rand::RngExt as _;
 use rand::seq::IndexedRandom;
 use steadfast_codec::types::{Database, ShardId};
-use steadfast_codec::{Encode, SlotSet, limits};
+use steadfast_codec::{Encode, Feature, SlotSet, limits};
 use steadfast_raft::node::api::{ForwardingMode, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
@@ -27,6 +27,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::KeysHandle;
 use super::views::{PagedReadError, PagedShardQuery};
+use crate::Node;
 use crate::misplaced::retry_misplaced;
 use crate::node_groups::CoveredShard;
 
@@ -42,6 +43,39 @@ pub enum DeletePrefixError {
     /// A step of the deletion was applied, or may have been, whatever the error says about the last step (decision 3).
     #[error("{0}")]
     Interrupted(RequestError),
+}
+
+/// The keys that a deletion is for.
+#[derive(Clone, Debug)]
+pub struct PrefixDeletion {
+    /// `None`: all databases.
+    pub db: Option<Database>,
+    pub prefix: Bytes,
+    /// Whether all but memcached's items are spared.
+    only_items: bool,
+}
+
+impl PrefixDeletion {
+    pub fn new(db: Option<Database>, prefix: Bytes) -> Self {
+        Self { db, prefix, only_items: false }
+    }
+
+    /// Returns what memcached's `flush_all` deletes. Until the cluster is upgraded, that is all of database 0.
+    pub fn of_items(node: &Node) -> Self {
+        Self { only_items: node.cluster_has(Feature::MemcachedItems), ..Self::new(Some(Database::ZERO), Bytes::new()) }
+    }
+
+    fn databases(&self) -> impl Iterator<Item = Database> {
+        Database::all().filter(|it| self.db.is_none_or(|db| db == *it))
+    }
+
+    /// Returns the calls that delete the keys: those of `slots`, or all that their shard has.
+    pub(super) fn calls(&self, slots: Option<&SlotSet>) -> Vec<RedisCall> {
+        let mut args = vec![self.prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into()];
+        args.extend(slots.map_or_else(|| vec!["ALL".into()], |slots| vec!["SLOTS".into(), slots.to_bytes()]));
+        args.extend(self.only_items.then(|| "ITEMS".into()));
+        self.databases().map(|db| RedisCall::of(&DELPREFIX, db, args.clone())).collect()
+    }
 }
 
 /// Where a call about all keys runs.
@@ -68,12 +102,11 @@ impl<'a> KeysHandle<'a> {
         try_join_all(shards.iter().map(|shard| self.inner.router.probe_shard(*shard, deadline))).await.map(drop)
     }
 
-    /// Deletes the keys with `prefix` in `db`, or in all databases if `db` is `None`, and returns their number. That is
-    /// one commit, except for a client that sees only some shards, or reaches only their leaders.
+    /// Deletes keys, and returns their number. That is one commit, except for a client that sees only some shards, or
+    /// reaches only their leaders.
     pub fn delete_prefix(
         self,
-        db: Option<Database>,
-        prefix: &'a Bytes,
+        deletion: PrefixDeletion,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<u64, DeletePrefixError>> {
         Box::pin(async move {
@@ -81,7 +114,7 @@ impl<'a> KeysHandle<'a> {
             self.node.wait_for_supported_release(deadline).await.map_err(DeletePrefixError::NotApplied)?;
             let delete = || async {
                 let destinations = self.destinations_for(&self.node.covered_slots()).map_err(refuse)?;
-                self.delete_prefix_in(destinations, db, prefix, deadline).await
+                self.delete_prefix_in(destinations, &deletion, deadline).await
             };
             retry_misplaced!(self.node, delete().await, after = DeletePrefixError::NotApplied(_))
         })
@@ -90,15 +123,14 @@ impl<'a> KeysHandle<'a> {
     async fn delete_prefix_in(
         self,
         mut destinations: Vec<Destination>,
-        db: Option<Database>,
-        prefix: &Bytes,
+        deletion: &PrefixDeletion,
         deadline: Instant,
     ) -> Result<u64, DeletePrefixError> {
         let mut sum = 0;
         // A step that deletes no key may still revoke miss leases.
         let mut has_applied = false;
         while !destinations.is_empty() {
-            let step = async |at: Destination| (self.delete_prefix_step(&at, db, prefix, deadline).await, at);
+            let step = async |at: Destination| (self.delete_prefix_step(&at, deletion, deadline).await, at);
             let (mut failed, mut misplaced) = (None, Vec::new());
             for (step, destination) in join_all(std::mem::take(&mut destinations).into_iter().map(step)).await {
                 match (step, destination) {
@@ -149,26 +181,17 @@ impl<'a> KeysHandle<'a> {
         Ok(())
     }
 
-    pub(super) fn prefix_deletion_calls(self, db: Option<Database>, prefix: &Bytes) -> Vec<RedisCall> {
-        let args = vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()];
-        let dbs = Database::all().filter(|it| db.is_none_or(|db| db == *it));
-        dbs.map(|db| RedisCall::of(&DELPREFIX, db, args.clone())).collect()
-    }
-
     async fn delete_prefix_step(
         self,
         destination: &Destination,
-        db: Option<Database>,
-        prefix: &Bytes,
+        deletion: &PrefixDeletion,
         deadline: Instant,
     ) -> Result<u64, RequestError> {
-        Database::all()
-            .filter(|it| db.is_none_or(|db| db == *it))
-            .try_for_each(|db| self.authorize_delete_prefix(db, prefix))?;
-        let mut calls = self.prefix_deletion_calls(db, prefix);
-        if let Destination::Shard(CoveredShard { slots, is_whole: false, .. }) = destination {
-            calls.iter_mut().for_each(|call| drop(call.args.splice(2.., ["SLOTS".into(), slots.to_bytes()])));
-        }
+        deletion.databases().try_for_each(|db| self.authorize_delete_prefix(db, &deletion.prefix))?;
+        let calls = match destination {
+            Destination::Shard(CoveredShard { slots, is_whole: false, .. }) => deletion.calls(Some(slots)),
+            Destination::Shard(_) | Destination::AllShards => deletion.calls(None),
+        };
         let mut sum = 0;
         for output in self.delete_once(destination, calls, deadline).await? {
             let RedisReply::List(list) = &output else { unreachable!("it answers with a list") };

@@ -1,4 +1,4 @@
-//! A flush of database 0 at a later time, as memcached has it.
+//! A flush of memcached's items at a later time.
 //!
 //! The cluster map records its time, so it outlasts failovers and restarts. The leader of shard 0 then runs it as a commit
 //! across shards, whose decision also takes it off the map. If a shard is unavailable, each shard gets a commit of
@@ -14,10 +14,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use steadfast_codec::types::{Database, LogTime, ShardId, Slot};
-use steadfast_codec::{Encode, SlotSet, limits};
+use steadfast_codec::{SlotSet, limits};
 use steadfast_raft::node::api::{InflightLimitKind, ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::node::elapsed_ms;
 use steadfast_raft::replica::Shard;
@@ -29,6 +28,7 @@ use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::KeysHandle;
+use super::all_keys::PrefixDeletion;
 use crate::{Node, NodeInner};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -45,7 +45,7 @@ impl<'a> KeysHandle<'a> {
         meta.and_then(|meta| meta.time().estimate()).unwrap_or_else(|| LogTime(self.node.wall_ms()))
     }
 
-    /// Has database 0 emptied at `time`, in place of any flush that is still to come.
+    /// Has memcached's items deleted at `time`, in place of any flush that is still to come.
     pub fn schedule_flush(self, time: LogTime, deadline: Instant) -> BoxFuture<'a, Result<(), RequestError>> {
         Box::pin(async move {
             self.authorize_delete_prefix(Database::ZERO, b"")?;
@@ -135,10 +135,7 @@ impl<'a> KeysHandle<'a> {
     }
 
     async fn attempt_flush(self, meta: &Shard, flush: &FlushAttempt) -> bool {
-        let mut calls = self.prefix_deletion_calls(Some(Database::ZERO), &Bytes::new());
-        if !flush.slots.is_all() {
-            calls.iter_mut().for_each(|call| drop(call.args.splice(2.., ["SLOTS".into(), flush.slots.to_bytes()])));
-        }
+        let calls = PrefixDeletion::of_items(self.node).calls(Some(&flush.slots).filter(|slots| !slots.is_all()));
         let request = WriteRequest::batch(Vec::new(), calls, self.new_batch_context());
         let deadline = Instant::now() + limits::TIMEOUT_MAX;
         if let Err(error) = self.inner.router.commit_scheduled_flush(meta, &request, flush.clone(), deadline).await {

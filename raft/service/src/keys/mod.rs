@@ -163,7 +163,6 @@ impl<'a> KeysHandle<'a> {
             self.inner.feed.note_write(request, &response.header);
             self.inner.channels.note_write(&response.header);
 
-            // Scripts may run several times before they commit, so what they publish is sent only now.
             if request.has_scripts() {
                 self.report_script_calls(&mut response.body);
                 self.report_script_reads(request, &mut response.body);
@@ -316,7 +315,8 @@ impl<'a> KeysHandle<'a> {
         }
     }
 
-    /// Reports what scripts were denied, publishes their messages, and removes the messages from the replies.
+    /// Reports what scripts were denied, and publishes the messages that no entry holds: those of a script that has only
+    /// read several shards, and all until the cluster is upgraded.
     async fn publish_script_messages(self, result: &mut WriteResult) {
         let WriteResult::Executed { results, .. } = result else { return };
         for result in results {
@@ -331,6 +331,13 @@ impl<'a> KeysHandle<'a> {
             }
             *output = std::mem::replace(reply, RedisReply::Nil);
         }
+    }
+
+    /// Whether a key's namespace has a default TTL.
+    pub fn has_default_ttl(self, key: &Key) -> bool {
+        let has_one =
+            |map: &ClusterMap| map.namespaces().for_key(key.sort_key()).is_some_and(|it| it.default_ttl.is_some());
+        self.inner.ctx.with_cluster_map(has_one)
     }
 
     /// Stores a value under `prefix` and a number that is greater than any before. Returns that key and its revision.

@@ -1,5 +1,7 @@
 //! Messages between nodes.
 
+use steadfast_codec::types::Database;
+
 use super::*;
 use crate::events::pubsub::notifications::NotifyFlags;
 use crate::events::pubsub::{Subscriber, SubscriptionKind};
@@ -78,9 +80,7 @@ fn a_node_that_has_lost_messages_drops_the_subscribers_that_were_there_for_them(
     with_hosts(3, |hosts, fabric| async move {
         bootstrap_one_shard(&hosts).await;
         wait_until_messages_are_numbered(&hosts).await;
-        let (on_drop, mut dropped) = tokio::sync::mpsc::channel(1);
-        let mut early = hosts[1].node.events().new_subscriber(move || on_drop.try_send(()).expect("the test waits"));
-        early.subscribe(SubscriptionKind::Channel, b"news");
+        let (early, mut dropped) = subscribe_until_dropped(&hosts[1]);
         fabric.partition("m0", "m1");
         publish(&hosts[0], 0).await;
         sleep(Duration::from_secs(90)).await;
@@ -90,6 +90,67 @@ fn a_node_that_has_lost_messages_drops_the_subscribers_that_were_there_for_them(
         publish(&hosts[0], 1).await;
         assert_eq!(receive_until(&mut late, 1).await, [1]);
         assert_eq!(early.queued_count(), 0);
+    });
+}
+
+/// Returns a subscriber, and what says whether it was dropped.
+fn subscribe_until_dropped(host: &SimHost) -> (Subscriber, tokio::sync::mpsc::Receiver<()>) {
+    let (on_drop, dropped) = tokio::sync::mpsc::channel(1);
+    let mut subscriber = host.node.events().new_subscriber(move || on_drop.try_send(()).expect("the test waits"));
+    subscriber.subscribe(SubscriptionKind::Channel, b"news");
+    (subscriber, dropped)
+}
+
+/// Has a script publish the next number, after `zeros` that do not change it.
+async fn publish_next(host: &SimHost, zeros: usize) {
+    let script = format!("redis.call('PUBLISH', 'news', string.rep('0', {zeros}) .. redis.call('INCR', 'count'))");
+    let call = host.node.commands().parse_call(Database::ZERO, b"EVAL", vec![script.into(), "0".into()]).unwrap();
+    let replies =
+        host.node.keys().run_calls(&mut vec![call], ReadConsistency::Linearizable, Instant::now() + PATIENCE).await;
+    assert_eq!(replies.unwrap().body, [steadfast_state::entry::call::RedisReply::Nil]);
+}
+
+#[test]
+fn the_next_leader_sends_the_messages_that_a_dead_one_could_not() {
+    for zeros in [0, 2 * limits::ENTRY_BYTES_MAX] {
+        with_hosts(3, |mut hosts, fabric| async move {
+            let (leader, away) = bootstrap_one_shard(&hosts).await;
+            wait_until_messages_are_numbered(&hosts).await;
+            let (mut listener, mut dropped) = subscribe_until_dropped(&hosts[away]);
+            publish_next(&hosts[away], zeros).await;
+            assert_eq!(receive_until(&mut listener, 1).await, [1]);
+            fabric.partition(&format!("m{leader}"), &format!("m{away}"));
+            publish_next(&hosts[leader], zeros).await;
+            fabric.crash_host(&format!("m{leader}"));
+            hosts.remove(leader).crash().await;
+            publish_next(&hosts[0], 0).await;
+            if zeros == 0 {
+                assert_eq!(receive_until(&mut listener, 3).await, [2, 3]);
+            } else {
+                assert_eq!(timeout(PATIENCE, dropped.recv()).await, Ok(Some(())), "no entry had room for the message");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_node_that_has_ended_with_undelivered_messages_has_their_subscribers_dropped() {
+    with_hosts(3, |mut hosts, fabric| async move {
+        bootstrap_one_shard(&hosts).await;
+        wait_until_messages_are_numbered(&hosts).await;
+        let (_listener, mut dropped) = subscribe_until_dropped(&hosts[1]);
+        let mut publisher = hosts.remove(0);
+        for is_lost in [false, true] {
+            fabric.partition("m0", "m1");
+            publish(&publisher, 0).await;
+            if !is_lost {
+                fabric.heal_all();
+                sleep(Duration::from_secs(10)).await;
+            }
+            publisher = publisher.crash_and_restart(&fabric, 0).await;
+            fabric.heal_all();
+            assert_eq!(timeout(PATIENCE, dropped.recv()).await.is_ok(), is_lost);
+        }
     });
 }
 

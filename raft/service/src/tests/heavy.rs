@@ -66,7 +66,7 @@ fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
         let prefix = Bytes::new();
         let changes = |after| host.node.events().changes_since(Database::ZERO, &prefix, after, deadline);
         let position = changes(None).await.unwrap().position;
-        let done = host.node.keys().delete_prefix(None, &Bytes::new(), deadline).await.unwrap();
+        let done = host.node.keys().delete_prefix(PrefixDeletion::new(None, Bytes::new()), deadline).await.unwrap();
         assert_eq!((done, index()), (keys as u64, before + 1));
         assert_eq!(host.node.inner.replicas.state_bytes(), 0);
         let item = watch.next_item().await;
@@ -92,7 +92,11 @@ fn flush_that_misses_a_shard_deletes_nothing() {
             || hosts[0].node.inner.replicas.all().into_iter().map(|it| it.read_applied_state().state.key_count());
         sleep(Duration::from_secs(3)).await;
         let before: u64 = stored().sum();
-        let flushed = hosts[0].node.keys().delete_prefix(None, &Bytes::new(), Instant::now() + PATIENCE).await;
+        let flushed = hosts[0]
+            .node
+            .keys()
+            .delete_prefix(PrefixDeletion::new(None, Bytes::new()), Instant::now() + PATIENCE)
+            .await;
         assert!(matches!(flushed, Err(DeletePrefixError::NotApplied(_))), "{flushed:?}");
         assert!(0 < before && stored().sum::<u64>() == before);
     });

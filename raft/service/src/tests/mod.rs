@@ -36,6 +36,7 @@ use steadfast_sys::runtime::{self};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Node;
+use crate::keys::all_keys::PrefixDeletion;
 
 mod admission;
 mod backup;

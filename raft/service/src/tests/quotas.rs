@@ -52,7 +52,7 @@ fn one_slot_after_another_gets_the_whole_quota_and_no_more() {
         bootstrap_with_quota(&hosts, 3, NoEviction).await;
         for (host, tag) in hosts.iter().zip(["a", "b", "c"]) {
             assert_eq!(fill(host, tag, KEYS_MAX + 5).await, KEYS_MAX);
-            host.node.keys().delete_prefix(None, &Bytes::new(), deadline()).await.unwrap();
+            host.node.keys().delete_prefix(PrefixDeletion::new(None, Bytes::new()), deadline()).await.unwrap();
         }
     });
 }
@@ -138,7 +138,7 @@ fn loans_are_handed_back_for_the_scripts_that_declare_no_keys() {
     with_hosts(3, |hosts, _| async move {
         bootstrap_with_quota(&hosts, 2, NoEviction).await;
         fill(&hosts[0], "a", KEYS_MAX).await;
-        hosts[0].node.keys().delete_prefix(None, &Bytes::new(), deadline()).await.unwrap();
+        hosts[0].node.keys().delete_prefix(PrefixDeletion::new(None, Bytes::new()), deadline()).await.unwrap();
         assert_eq!(count_keys_later(&hosts[0]).await, 0);
         let script = ["EVAL", "return redis.call('APPEND', 'job{b}', string.rep('x', 20000))", "0"];
         assert_eq!(run(&hosts[0].node, &script).await, Ok(RedisReply::Integer(20_000)));
@@ -420,7 +420,12 @@ fn known_fault_a_shard_evicts_just_after_another_has_freed_room() {
             fill(&hosts[0], "a", KEYS_MAX / 2).await;
             fill(&hosts[0], "b", KEYS_MAX / 2).await;
             assert_eq!(count_keys_later(&hosts[0]).await, KEYS_MAX);
-            hosts[0].node.keys().delete_prefix(None, &Bytes::from("job{a}"), deadline()).await.unwrap();
+            hosts[0]
+                .node
+                .keys()
+                .delete_prefix(PrefixDeletion::new(None, Bytes::from("job{a}")), deadline())
+                .await
+                .unwrap();
             call(&hosts[0], &["SET", "job{b}", &"x".repeat(20 * KEY_BYTES)]).await.unwrap();
             assert_eq!(
                 count_keys_later(&hosts[0]).await,

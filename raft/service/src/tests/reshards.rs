@@ -414,7 +414,12 @@ fn automatic_shards_follow_the_nodes_that_come_and_go() {
         }
         assert!(17 * on_three <= 10 * on_six, "{on_three} and {on_six} keys in {:?}", shards_of(&hosts[0]));
         assert_has_keys(&hosts[5], on_six.try_into().expect("they are few")).await;
-        hosts[0].node.keys().delete_prefix(None, &Bytes::new(), Instant::now() + PATIENCE).await.expect("it serves");
+        hosts[0]
+            .node
+            .keys()
+            .delete_prefix(PrefixDeletion::new(None, Bytes::new()), Instant::now() + PATIENCE)
+            .await
+            .expect("it serves");
         put_keys(&hosts[0], "k", 50).await;
         for node in 4..=6 {
             sleep(Duration::from_secs(2)).await;

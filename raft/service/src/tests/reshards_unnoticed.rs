@@ -297,7 +297,10 @@ fn a_flush_by_a_cluster_client_follows_a_split() {
         bootstrap_shards(&hosts, 2).await;
         let node = hosts[0].node.for_cluster_clients();
         let flush = async || {
-            node.keys().delete_prefix(None, &Bytes::new(), deadline()).await.expect("all are deleted");
+            node.keys()
+                .delete_prefix(PrefixDeletion::new(None, Bytes::new()), deadline())
+                .await
+                .expect("all are deleted");
         };
         repeat_during_split(&hosts[0], &fabric, flush).await;
     });

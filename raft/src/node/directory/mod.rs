@@ -6,6 +6,7 @@
 //!   identity     created last: without it the directory is new
 //!   erasing      the identity of a removed node, until its data is erased; then `former`
 //!   refused      marks a directory that a peer has found to be out of date
+//!   undelivered  marks that a peer lacks published messages
 //!   memory       what is remembered of the peers
 //!   log/         the log
 //!   snapshots/   the snapshots
@@ -47,6 +48,7 @@ pub mod refused;
 pub mod removed;
 mod reserve;
 pub mod stopped;
+pub mod undelivered;
 
 /// The subdirectory that holds the files made by `cluster recover` until they are in their places.
 const RECOVERED_DIRECTORY: &str = "recovered";
@@ -64,6 +66,8 @@ pub struct DataDirectory {
     holds_upgrade: bool,
     /// Whether the directory has been that of a node that was removed from its cluster.
     pub has_left_a_cluster: bool,
+    /// Whether the last process has ended with published messages that a peer lacked.
+    pub has_lost_messages: bool,
     /// The lease this process grants a leader with each accepted message.
     lease: Duration,
     identity: Mutex<DataDirIdentityFile>,
@@ -111,6 +115,7 @@ pub fn open_data_directory(
         zone: config.zone.clone().unwrap_or_default(),
         holds_upgrade: config.settings.holds_upgrade,
         has_left_a_cluster: has(removed::FORMER_FILE),
+        has_lost_messages: has(undelivered::UNDELIVERED_FILE),
         lease: config.settings.election_max,
         node: AtomicU32::new(node_id_or_zero(&identity)),
         identity: Mutex::new(identity),

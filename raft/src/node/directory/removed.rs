@@ -17,7 +17,7 @@ use crate::node::NodeStartError;
 const ERASING_FILE: &str = "erasing";
 pub(super) const FORMER_FILE: &str = "former";
 /// A node that is stopping may have written its identity once more.
-const ERASED_FILES: [&str; 3] = ["identity", "memory", "holdings"];
+const ERASED_FILES: [&str; 4] = ["identity", "memory", "holdings", "undelivered"];
 const ERASED_DIRECTORIES: [&str; 2] = ["log", "snapshots"];
 
 impl DataDirectory {

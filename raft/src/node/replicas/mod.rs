@@ -38,6 +38,7 @@ use crate::replica::hits::HitCounters;
 use crate::replica::idle_times::IdleTimes;
 use crate::replica::load::ReplicaLoad;
 use crate::replica::marks::KeptMarks;
+use crate::replica::messages::MessageOutbox;
 use crate::replica::network::ReplicaNetwork;
 use crate::replica::read::linearizable::ReadBatch;
 use crate::replica::snapshots::compaction::SnapshotQueue;
@@ -135,6 +136,7 @@ pub struct LocalReplicas {
     pub script_runner: ScriptRunner,
     snapshot_queue: SnapshotQueue,
     pub waits: KeyWaitQueues,
+    pub messages: MessageOutbox,
     pub marks: KeptMarks,
     pub threads: ReplicaThreads,
     lineage: Lineage,
@@ -163,6 +165,7 @@ impl LocalReplicas {
             idle_times: Arc::default(),
             snapshot_queue: SnapshotQueue::default(),
             waits: KeyWaitQueues::default(),
+            messages: MessageOutbox::default(),
             marks: KeptMarks::default(),
             threads: ReplicaThreads::new(ctx.io.threads.clone()),
             lineage: Lineage::default(),
@@ -529,6 +532,7 @@ impl LocalReplicas {
             headroom: MemoryHeadroom(self.ctx.io.memory),
             cursors: ShardScanCursors::new(Arc::clone(&self.cursors), cluster, &[group.shard]),
             waits: self.waits.clone(),
+            outbox: self.messages.clone(),
             marks: self.marks.clone(),
             node_hits: Arc::clone(&self.hits),
             idle_times: Arc::clone(&self.idle_times),

@@ -132,6 +132,7 @@ impl Shard {
     /// Does not block: calls made while the replica is busy are coalesced.
     pub(crate) fn trigger_heartbeats(&self) {
         self.write_outcomes().expire();
+        self.inner.replica.messages.lock().expire();
         if self.is_leader() {
             self.inner.heartbeat_due.notify_one();
         }

@@ -26,7 +26,6 @@ use tokio::time::Instant;
 use super::error::classify_write_error;
 use super::growth::GrowthReservation;
 use super::propose::{AppliedProposal, HEADER_BYTES, ProposalReplySender, ProposalWaiter, ProposeLoop};
-use super::tags::tag_commands;
 use super::window::{InflightEntry, is_plain};
 use crate::replica::machine::StateMachineAdapter;
 use crate::replica::types::{
@@ -70,7 +69,7 @@ impl ProposeLoop {
         &mut self,
         mut entry: TimestampedLogCommands,
         waiting: Vec<ProposalWaiter>,
-        (script_replies, memory): (Vec<Option<ScriptOutcome>>, Vec<GrowthReservation>),
+        (mut script_replies, memory): (Vec<Option<ScriptOutcome>>, Vec<GrowthReservation>),
         leader: OpenraftLeaderId,
     ) -> Option<Duration> {
         debug_assert_eq!(entry.commands.len(), waiting.len(), "replies go to clients by their position");
@@ -79,7 +78,8 @@ impl ProposeLoop {
         // measured again, because scripts may have written more than their clients sent.
         let commands_bytes = entry.commands.iter().map(codec::command_encoded_len).sum::<usize>();
         let mut left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
-        let tags = tag_commands(&entry.commands, waiting.iter().map(|it| it.tag), &script_replies, &mut left_bytes);
+        let tags = waiting.iter().map(|it| it.tag);
+        let tags = self.replica.tag_commands(&entry.commands, tags, &mut script_replies, &mut left_bytes);
 
         let announcement = self.plan_upkeep(&mut entry, types::term_from_leader_id(&leader), left_bytes);
         let mut clients = self.collect_clients(&entry, waiting, script_replies, memory);

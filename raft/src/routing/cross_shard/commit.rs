@@ -12,7 +12,6 @@ use steadfast_codec::{CollectMap, Encode, limits};
 use steadfast_state::commands::cross_shard::keyspace::{CrossShardError, CrossShardKeyspace, Interruption, ShardPart};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::{MetaCommand, ShardRecord};
-use steadfast_state::entry::tag::TaggedCommand;
 use steadfast_state::entry::two_phase::{CommitId, SlotSet, TwoPhaseStep};
 use steadfast_sys::mutant::Mutant;
 use tokio::time::{Instant, timeout};
@@ -24,7 +23,6 @@ use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::replica::Shard;
 use crate::replica::write::error::ProposalError;
 use crate::replica::write::submit::HeldEntry;
-use crate::replica::write::tags::precomputed_result;
 use crate::routing::RequestRouter;
 use crate::routing::request::ServeAttemptError;
 
@@ -68,7 +66,7 @@ struct Coordinator<'a> {
 /// decided.
 struct UndecidedWrite<'a> {
     queued: &'a QueuedRequest,
-    executed: &'a ExecutedRequest,
+    executed: &'a mut ExecutedRequest,
 }
 
 /// Why a batch of requests across shards was not committed.
@@ -146,7 +144,7 @@ impl Coordinator<'_> {
         let mut executor = BatchExecutor::new(router, term, hold_time, started + hold_time + self.entry_timeout());
         executor.options.may_look_ahead = true;
         executor.may_move_shares = batch.iter().all(|it| it.plan.may_move_shares);
-        let Some(ExecutedBatch { results, shards }) =
+        let Some(ExecutedBatch { mut results, shards }) =
             executor.execute(&meta, batch.iter().map(|it| Arc::clone(&it.request)).collect()).await
         else {
             executor.release().await;
@@ -169,9 +167,9 @@ impl Coordinator<'_> {
             drop(shards);
             if executor.validate().await { Ok(()) } else { Err(CommitFailure::Aborted) }
         } else {
-            let writers = batch.iter().zip(&results).map(|(queued, executed)| UndecidedWrite { queued, executed });
-            let writers: Vec<_> = writers.filter(|writer| writer.executed.has_written).collect();
-            self.commit(&meta, executor, (shards, &prepaid), &writers).await
+            let writers = batch.iter().zip(&mut results).map(|(queued, executed)| UndecidedWrite { queued, executed });
+            let mut writers: Vec<_> = writers.filter(|writer| writer.executed.has_written).collect();
+            self.commit(&meta, executor, (shards, &prepaid), &mut writers).await
         };
         queue.stats.aborts.inc_by(outcome.is_err().into());
         if matches!(outcome, Err(CommitFailure::Slowed)) {
@@ -211,7 +209,7 @@ impl Coordinator<'_> {
         meta: &Shard,
         mut executor: BatchExecutor<'_>,
         (shards, prepaid): (CrossShardKeyspace, &LargeParts),
-        writers: &[UndecidedWrite<'_>],
+        writers: &mut [UndecidedWrite<'_>],
     ) -> Result<(), CommitFailure> {
         self.sequence += 1;
         let id = CommitId { term: executor.options.coordinator, sequence: self.sequence };
@@ -244,6 +242,11 @@ impl Coordinator<'_> {
                 let stats = &self.router.coordinator.stats;
                 stats.commits.inc();
                 stats.prepared_parts.inc_by(participants.len() as u64);
+                // The locks keep later scripts on these keys from overtaking the messages.
+                let mut results = writers.iter().filter_map(|it| it.executed.result.as_ref().ok());
+                if let Some(result) = results.find(|it| it.has_published()) {
+                    self.router.replicas.messages.wait_for_messages_of(result, Instant::now() + FINISH_TIMEOUT).await;
+                }
                 if may_reply_first {
                     self.unfinished = Some((id, participants));
                 } else {
@@ -336,14 +339,14 @@ impl Coordinator<'_> {
         meta: &Shard,
         id: CommitId,
         participants: Vec<ShardId>,
-        writers: &[UndecidedWrite<'_>],
+        writers: &mut [UndecidedWrite<'_>],
     ) -> Result<(), CommitFailure> {
         let step = TwoPhaseStep::Decide { id, participants };
         let deadline = Instant::now() + self.entry_timeout();
         let mut room_bytes = limits::TRANSACTION_BYTES_MAX - step.encoded_len();
-        let tags = writers.iter().filter_map(|UndecidedWrite { queued, executed }| {
-            let result = precomputed_result(executed.result.as_ref().ok()?, &mut room_bytes);
-            Some(TaggedCommand { position: 0, tag: queued.origin.tag.tag, result })
+        let release = self.router.ctx.routing_table().cluster_map().release();
+        let tags = writers.iter_mut().filter_map(|UndecidedWrite { queued, executed }| {
+            Some(meta.tag_result((queued.origin.tag.tag, executed.result.as_mut().ok()?), release, &mut room_bytes))
         });
         let tags: Vec<_> = tags.collect();
         let bytes = step.encoded_len() + tags.iter().map(Encode::encoded_len).sum::<usize>();
@@ -373,7 +376,7 @@ impl Coordinator<'_> {
     /// Records an abort for the participants that miss their `Finish`, or that prepare after the abort. Returns the
     /// commit if it is still undecided.
     async fn log_abort(&self, meta: &Shard, id: CommitId) -> Option<CommitId> {
-        self.decide(meta, id, Vec::new(), &[]).await.is_err().then_some(id)
+        self.decide(meta, id, Vec::new(), &mut []).await.is_err().then_some(id)
     }
 }
 

@@ -606,6 +606,11 @@ impl RedisCall {
         CommandSpec::by_number(self.operation).map_or("", |it| it.name)
     }
 
+    /// Whether the call is one of the probe or of the tools, which no client can name.
+    pub fn is_unnamed(&self) -> bool {
+        OPERATIONS.len() < usize::from(self.operation)
+    }
+
     /// Returns the arguments that are keys.
     #[inline]
     pub fn key_args(&self) -> impl Iterator<Item = &Bytes> {

@@ -102,7 +102,7 @@ pub enum RedisReply {
     Failed(Failure),
     /// An error reply of a script. Its writes are kept.
     Error(String),
-    /// A script's reply, with messages to publish. The receiver publishes them and passes the reply on.
+    /// A script's reply, with messages to publish. Its receiver publishes those that have not gone into the log.
     WithMessages(Box<Self>, Vec<ScriptPublishedMessage>),
     /// A script's reply, with the keys that the script used. Only the node that asked for them sees it.
     WithReads(Box<Self>, Box<ScriptKeyUse>),
@@ -177,7 +177,7 @@ pub struct ScriptPublishedMessage {
 }
 
 impl ScriptPublishedMessage {
-    pub(crate) fn encoded_size(&self) -> usize {
+    pub fn encoded_size(&self) -> usize {
         1 + 4 + self.channel.len() + 4 + self.payload.len()
     }
 }

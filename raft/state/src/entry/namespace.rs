@@ -109,6 +109,10 @@ impl NamespaceConfig {
 }
 
 impl NamespaceTable {
+    pub fn for_key(&self, sort_key: &[u8]) -> Option<&NamespaceConfig> {
+        self.binary_search_by_key_prefix(sort_key).ok().map(|index| &self.list()[index])
+    }
+
     /// Returns the namespaces, ascending by prefix.
     pub fn list(&self) -> &[NamespaceConfig] {
         &self.list

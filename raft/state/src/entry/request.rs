@@ -229,7 +229,7 @@ impl WriteRequest {
     }
 
     /// Returns the release that the request names, whose rules its shard follows from then on.
-    pub(crate) fn release(&self) -> Option<ReleaseVersion> {
+    pub fn release(&self) -> Option<ReleaseVersion> {
         let named = self.batch_options().map(|options| options.release).or_else(|| self.as_session_command()?.release);
         named.or_else(|| self.modifiers().has_slotted_record.then_some(Rule::SlottedIdempotencyRecords.release()))
     }

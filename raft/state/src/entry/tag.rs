@@ -1,22 +1,25 @@
 //! Tags, by which the sender of a write finds out whether it was applied (decision 3).
 //!
-//! They do not change the state, so an entry of version 4 lists them in front of an entry of an earlier version:
+//! They change no key, so an entry of version 4 lists them in front of an entry of an earlier version:
 //!
 //! ```text
 //!   entry    4 | count u16 | tagged ... | entry
 //!   tagged   position u16 | node u32 | boot u64 | sequence u64 | older pending u32 | result
 //!   result   0 the command's | 1 precomputed: result, see `codec::result` | 2 one that did not fit
+//!            | 3 since 0.7, with messages: count u32 | messages u32 | message ... | option result
 //! ```
 
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{BootNumber, NodeId};
 use steadfast_codec::{
-    ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, LengthPrefixedListCodec, layout, limits,
+    ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, LIST32, LengthPrefixedListCodec, OptionalValueCodec,
+    layout, limits,
 };
 
 use super::TimestampedLogCommands;
+use super::call::{RedisReply, ScriptPublishedMessage};
 use super::codec::{self, AnyWriteResult};
-use super::reply::WriteResult;
+use super::reply::{KeyCommandResult, LogCommandReply, WriteResult};
 
 const ENTRY_VERSION_TAGGED: u8 = 4;
 const TAGGED: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::ENTRY_COMMANDS_MAX, "number of tags");
@@ -53,12 +56,54 @@ pub enum TaggedResult {
     Precomputed(Box<WriteResult>),
     /// As `Precomputed`, but the entry had no room for the result.
     TooLarge,
+    /// As `Precomputed`, and the scripts have published `count` messages. What the entry had no room for is left out.
+    Publishing { count: u32, messages: Vec<ScriptPublishedMessage>, result: Option<Box<WriteResult>> },
+}
+
+impl TaggedCommand {
+    /// Returns how many messages the command has published, given the replies of its entry.
+    pub fn message_count(&self, replies: &[LogCommandReply]) -> u64 {
+        let TaggedResult::Publishing { count, .. } = self.result else { return 0 };
+        if replies[usize::from(self.position)].result.is_accepted() { count.into() } else { 0 }
+    }
+}
+
+impl WriteResult {
+    /// Takes the messages out of the scripts' replies, which still say that there [were some](Self::has_published).
+    pub fn take_messages(&mut self) -> Vec<ScriptPublishedMessage> {
+        let (mut all, Self::Executed { results, .. }) = (Vec::new(), self) else { return Vec::new() };
+        for result in results {
+            let KeyCommandResult::Output(output) = result else { continue };
+            let mut output = output;
+            while let RedisReply::WithCalls(inner, _) | RedisReply::WithReads(inner, _) = output {
+                output = inner;
+            }
+            if let RedisReply::WithMessages(_, messages) = output {
+                all.append(messages);
+            }
+        }
+        all
+    }
+
+    pub fn has_published(&self) -> bool {
+        self.call_replies().any(|mut output| {
+            while let RedisReply::WithCalls(inner, _) | RedisReply::WithReads(inner, _) = output {
+                output = inner;
+            }
+            matches!(output, RedisReply::WithMessages(..))
+        })
+    }
 }
 
 layout!(struct WriteId { node, boot, sequence });
 layout!(struct WriteTag { id, older_pending });
 layout!(struct TaggedCommand { position, tag, result });
-layout!(enum TaggedResult, "tagged result" { 0 => OfCommand, 1 => Precomputed(result: BoxedResult), 2 => TooLarge });
+layout!(enum TaggedResult, "tagged result" {
+    0 => OfCommand,
+    1 => Precomputed(result: BoxedResult),
+    2 => TooLarge,
+    3 => Publishing { count, messages: LIST32, result: OptionalValueCodec(BoxedResult) },
+});
 
 struct BoxedResult;
 
@@ -108,8 +153,6 @@ mod tests {
 
     use super::*;
     use crate::entry::LogCommand;
-    use crate::entry::call::RedisReply;
-    use crate::entry::reply::KeyCommandResult;
     use crate::entry::request::KeyCommand;
 
     fn sample() -> (Vec<TaggedCommand>, TimestampedLogCommands) {
@@ -132,6 +175,15 @@ mod tests {
         assert_eq!(hex(&bytes), golden.replace(' ', "") + &hex(&codec::encode_entry(&entry)));
         assert_eq!(decode_tagged_entry(bytes), Ok((tags, entry.clone())));
         assert_eq!(encode_tagged_entry(&[], &entry), codec::encode_entry(&entry));
+    }
+
+    #[test]
+    fn messages_of_an_entry_match_golden_bytes() {
+        let message = ScriptPublishedMessage { is_sharded: true, channel: "c".into(), payload: "p".into() };
+        let publishing = TaggedResult::Publishing { count: 1, messages: vec![message], result: None };
+        let golden = Bytes::from_static(b"\x03\0\0\0\x01\0\0\0\x01\x01\0\0\0\x01c\0\0\0\x01p\0");
+        assert_eq!(publishing.to_bytes(), golden);
+        assert_eq!(steadfast_codec::Decode::from_bytes(golden), Ok(publishing));
     }
 
     #[test]

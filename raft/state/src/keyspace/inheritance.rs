@@ -68,6 +68,7 @@ impl Keyspace {
             release: _,
             removals: _,
             probe_counter: _,
+            unmarked_strings: _,
             following: _,
             checkpoints: _,
             // These are unset at a seal.
@@ -98,6 +99,7 @@ impl Keyspace {
                 sessions,
                 following,
                 // These have their rules below.
+                unmarked_strings: _,
                 checkpoints: _,
                 removals: _,
                 access_stats: _,
@@ -125,6 +127,9 @@ impl Keyspace {
                 self.following = *following;
             }
             self.inherit_checkpoints(parent.keyspace, slots);
+        }
+        for Parent { keyspace, slots: its_slots } in parents {
+            self.unmarked_strings.add_within(&keyspace.unmarked_strings_under(self.release), [its_slots, slots]);
         }
         self.removals = match parents {
             [only] => only.keyspace.removals.clone(),

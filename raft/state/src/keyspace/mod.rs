@@ -55,6 +55,7 @@ mod field_deadlines;
 pub mod following;
 mod in_place;
 pub(crate) mod inheritance;
+pub(crate) mod items;
 mod locks;
 pub mod lookups;
 pub(crate) mod members;
@@ -168,6 +169,7 @@ pub struct Keyspace {
     pub(crate) sessions: SessionTable,
     pub(crate) idempotency: IdempotencyTable,
     pub(crate) probe_counter: u64,
+    pub(crate) unmarked_strings: items::UnmarkedStrings,
     following: following::Following,
     /// Each record is a number, then a value.
     checkpoints: ItemSequence,
@@ -207,7 +209,9 @@ impl Keyspace {
         if !self.follows(Rule::RemovalsAreRecorded) {
             self.removals = RemovedKeyTable::with_floor(self.applied);
         }
-        self.release = self.release.max(release);
+        if self.release < release {
+            (self.unmarked_strings, self.release) = (self.unmarked_strings_under(release), release);
+        }
         self.namespaces.release = self.release;
     }
 

@@ -119,7 +119,7 @@ impl ShardNamespaces {
     }
 
     pub(super) fn for_key(&self, key: &[u8]) -> Option<&NamespaceConfig> {
-        self.settings.binary_search_by_key_prefix(key).ok().map(|index| &self.settings.list()[index])
+        self.settings.for_key(key)
     }
 
     /// Changes the totals of the namespace of `key`, or of the range outside all namespaces that `key` is in.

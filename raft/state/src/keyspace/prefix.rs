@@ -139,21 +139,28 @@ impl KeyspaceWriteView<'_> {
         if !self.follows(Rule::OnlyListedKeysCount) { stored } else { existing }
     }
 
-    /// Removes the keys with `prefix` that lie in `slots`, and returns their number. Watchers get events only if there
-    /// are at most `events_max`.
+    /// Removes the keys with `prefix` that lie in `slots`, or only memcached's items among them, and returns their
+    /// number. Watchers get events only if there are at most `events_max`.
     pub(crate) fn remove_prefix_in_slots(
         &mut self,
-        db: Database,
-        prefix: &[u8],
+        (db, prefix): (Database, &[u8]),
         slots: &SlotSet,
+        only_items: bool,
         events_max: usize,
     ) -> usize {
-        let is_meant = |stored: &StoredKeyValue| slots.has_key(stored.key());
+        let (strings, has_all_slots) = (self.keyspace.unmarked_strings.clone(), slots.is_all());
+        let is_meant = |stored: &StoredKeyValue| {
+            (has_all_slots || slots.has_key(stored.key())) && (!only_items || strings.is_item(stored))
+        };
         let meant =
             self.keyspace.iter_prefix(db, prefix, b"").filter(|it| is_meant(it) && it.is_unexpired_at(self.now()));
         let keys: Vec<_> = meant.take(events_max + 1).map(StoredKeyValue::to_key).collect();
         if keys.len() <= events_max {
             return keys.iter().filter(|key| self.remove(key)).count();
+        }
+        // Looking at each key takes a fraction of the time of removing each.
+        if only_items && self.keyspace.iter_prefix(db, prefix, b"").all(is_meant) {
+            return self.remove_prefix(db, prefix);
         }
         let (before, range) = (self.keyspace.count_existing(db, prefix, usize::MAX).0, db.sort_key_range(prefix));
         self.remove_between(&range.start, Some(&range.end), is_meant);

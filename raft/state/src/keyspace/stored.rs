@@ -417,10 +417,12 @@ const HAS_OWNER: u16 = 1 << 13;
 const IS_PACKED: u16 = 1 << 12;
 /// A flag in a stored string's head: zeros follow the value, and then a `u64` that says where the value ends.
 const HAS_SPARE: u16 = 1 << 11;
+/// A flag in a stored string's head: [`ValueMetadata::is_item`], which so takes no space.
+const IS_ITEM: u16 = 1 << 10;
 /// A string that outgrows its allocation gets 1/N more, so that appending takes amortized constant time.
 const SPARE_DIVISOR: usize = 16;
 /// In a stored string's head, in place of a key length that does not fit: a `u64` in front of the key has the length.
-const LONG_KEY: u16 = HAS_SPARE - 1;
+const LONG_KEY: u16 = IS_ITEM - 1;
 const REVISION_AT: usize = 2;
 /// Bytes of a stored string's head and revision, which precede its deadline or its key.
 const FIXED_BYTES: usize = 10;
@@ -454,11 +456,12 @@ impl StoredString {
         };
         let flag = form
             | if deadline.is_some() { HAS_DEADLINE } else { 0 }
-            | if metadata.is_default() { 0 } else { HAS_METADATA }
+            | if metadata.has_fields() { HAS_METADATA } else { 0 }
+            | if metadata.is_item { IS_ITEM } else { 0 }
             | if owner.is_some() { HAS_OWNER } else { 0 };
         let [a, b, c, d] = metadata.flags.to_be_bytes();
         let packed: [u8; METADATA_BYTES] = [a, b, c, d, metadata.is_stale.into(), metadata.is_claimed.into()];
-        let metadata = if metadata.is_default() { &[] } else { &packed[..] };
+        let metadata = if metadata.has_fields() { &packed[..] } else { &[] };
         let short_len = u16::try_from(key.len()).unwrap_or(LONG_KEY).min(LONG_KEY);
         let (head, long_len) = (flag | short_len, (key.len() as u64).to_be_bytes());
         let long_len = if short_len == LONG_KEY { &long_len[..] } else { &[] };
@@ -553,12 +556,18 @@ impl StoredString {
     }
 
     pub fn metadata(&self) -> ValueMetadata {
+        let is_item = self.header() & IS_ITEM != 0;
         if !self.has_metadata() {
-            return ValueMetadata::default();
+            return ValueMetadata { is_item, ..ValueMetadata::default() };
         }
         let packed: &[u8; METADATA_BYTES] = self.0[self.metadata_at()..].first_chunk().expect("its head says so");
         let [flags @ .., is_stale, is_claimed] = *packed;
-        ValueMetadata { flags: u32::from_be_bytes(flags), is_stale: is_stale != 0, is_claimed: is_claimed != 0 }
+        ValueMetadata {
+            flags: u32::from_be_bytes(flags),
+            is_stale: is_stale != 0,
+            is_claimed: is_claimed != 0,
+            is_item,
+        }
     }
 
     pub(crate) fn deadline(&self) -> Option<LogTime> {

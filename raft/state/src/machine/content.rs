@@ -1,7 +1,7 @@
 //! The state as a stream of bytes: what snapshots hold, and what replicas are compared by.
 //!
 //! ```text
-//!   header    version u8 = 3 to 11 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
+//!   header    version u8 = 3 to 12 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
 //!             since version 5: | uses
 //!             for each namespace: | evicted u64 | uses
 //!             since version 8: | the release whose rules apply | [`RemovedKeyTable`] | pieces u32
@@ -10,6 +10,7 @@
 //!             | idempotency records u32 | the probe's counter u64
 //!             since version 10: | option seal | inherited idempotency records: bytes u64, last deadline u64
 //!             | direct commits: parts, decisions, the latest that is refused of each node | checkpoints u32
+//!             since version 12: | messages u64 | list of unmarked strings: revision u64, slots
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
 //!   each piece of an upload
@@ -34,8 +35,8 @@
 //! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release,
 //! while an upload is staged, or after a commit across shards; version 9 once there has been a session, a probe, a backup, a restore or a
 //! change of the replica count, and while there are idempotency records; version 10 once the shard follows release 0.4;
-//! version 11 for a map with node groups or notifications; version 12 while a cordon refuses reads, or a namespace covers
-//! all databases. Earlier versions are still read: version 1 had no map, and the map of version 2 had a fixed set of nodes.
+//! version 11 for a map with node groups or notifications; version 12 while a cordon refuses reads or a namespace covers
+//! all databases, and once the shard has published or has brought strings from before 0.7. Earlier versions are still read: version 1 had no map, and the map of version 2 had a fixed set of nodes.
 //!
 //! Everything else is derived: the deadline index and the byte count follow from the keys. Expired keys stay in the
 //! stream until an entry removes them, the same entry on all replicas. So two states are equal exactly when their
@@ -124,13 +125,16 @@ impl ShardStateMachine {
                 tree::KeyTreeNode::Leaf(leaf) => {
                     tree::prefetch_items(leaf.items.iter());
                     let keys = tree::KeyTreeIter::of(&leaf.items);
-                    buffer = SnapshotChunkEncoder { keys, ..SnapshotChunkEncoder::new(buffer, version) }
+                    buffer = SnapshotChunkEncoder { keys, ..SnapshotChunkEncoder::new(buffer, version, reader) }
                         .write_full_chunks(write)?;
                 }
             }
         }
-        SnapshotChunkEncoder { uses: self.access_stats_sections(), ..SnapshotChunkEncoder::new(buffer, version) }
-            .try_for_each(write)
+        SnapshotChunkEncoder {
+            uses: self.access_stats_sections(),
+            ..SnapshotChunkEncoder::new(buffer, version, reader)
+        }
+        .try_for_each(write)
     }
 
     fn encode_header(&self, reader: ReleaseVersion) -> BytesMut {
@@ -166,6 +170,9 @@ impl ShardStateMachine {
             (self.seal, self.keyspace.idempotency.inherited, &self.direct).put(&mut buffer);
             buffer.put_len32(checkpoints.len());
         }
+        if CONTENT_VERSION_GROUPS < version {
+            (self.message_count, &self.keyspace.unmarked_strings).put(&mut buffer);
+        }
         buffer
     }
 
@@ -180,7 +187,7 @@ impl ShardStateMachine {
             pieces: self.uploads.pieces().into_iter(),
             prepared_writes: self.two_phase.writes.iter(),
             records: Some(records.into_iter().flatten()),
-            ..SnapshotChunkEncoder::new(header, self.content_version(reader))
+            ..SnapshotChunkEncoder::new(header, self.content_version(reader), reader)
         }
     }
 
@@ -195,7 +202,9 @@ impl ShardStateMachine {
         let has_tables = !keyspace.sessions.is_unused()
             || 0 < keyspace.idempotency.encoded_records().len()
             || 0 < keyspace.probe_counter;
-        if meta.needs_version_12() && Rule::CordonRefusesReads.holds_in(reader) {
+        let needs_version_12 =
+            meta.needs_version_12() || 0 < self.message_count || !keyspace.unmarked_strings.is_empty();
+        if needs_version_12 && Rule::CordonRefusesReads.holds_in(reader) {
             CONTENT_VERSION
         } else if meta.needs_version_11() && Rule::ExtendedClusterMap.holds_in(reader) {
             CONTENT_VERSION_GROUPS
@@ -261,6 +270,7 @@ struct SnapshotChunkEncoder<'a> {
     /// What the next chunk begins with. At most two chunks and one key.
     buffer: BytesMut,
     version: u8,
+    reader: ReleaseVersion,
     pieces: std::vec::IntoIter<StagedPiece>,
     prepared_writes: std::slice::Iter<'a, Bytes>,
     records: Option<std::iter::Flatten<std::array::IntoIter<sequence::SequenceIter<'a>, 3>>>,
@@ -293,10 +303,11 @@ impl Encode for Payload<'_> {
 
 impl<'a> SnapshotChunkEncoder<'a> {
     /// Returns an encoder of nothing but the bytes in `buffer`.
-    fn new(buffer: BytesMut, version: u8) -> Self {
+    fn new(buffer: BytesMut, version: u8, reader: ReleaseVersion) -> Self {
         Self {
             buffer,
             version,
+            reader,
             pieces: Vec::new().into_iter(),
             prepared_writes: [].iter(),
             records: None,
@@ -394,7 +405,11 @@ impl SnapshotChunkEncoder<'_> {
                 form.unwrap_or(StoredType::without_field_ttls(ValueType::String)).put(&mut self.buffer);
             }
             if let Some(string) = stored.as_string() {
-                self.add(Payload::Value(string.value_bytes(), string.metadata()));
+                let (metadata, knows_marks) = (string.metadata(), Rule::MemcachedItemsAreMarked.holds_in(self.reader));
+                self.add(Payload::Value(
+                    string.value_bytes(),
+                    if knows_marks { metadata } else { metadata.for_backup() },
+                ));
             } else if let Some(collection) = collection {
                 (collection.len() as u64).put(&mut self.buffer);
                 match collection {
@@ -560,6 +575,9 @@ impl SnapshotStateLoader {
             state.restore_direct_commits(input.read()?);
             self.checkpoints_left = input.read()?;
             state.heed_cordon();
+        }
+        if CONTENT_VERSION_GROUPS < version {
+            (state.message_count, state.keyspace.unmarked_strings) = input.read()?;
         }
         (self.version, self.state, self.keys_left) = (version, state, Some(keys));
         let taken = self.buffer.len() - input.len();

@@ -66,6 +66,7 @@ impl ChildDraft {
             two_phase: Default::default(),
             direct: Default::default(),
             seal: None,
+            message_count: 0,
             copies: Arc::default(),
         };
         child.heed_cordon();

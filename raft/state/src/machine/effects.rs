@@ -59,6 +59,10 @@ impl ScriptOutcome {
         if let LogCommandResult::Write(result) = &self.result { Some(result) } else { None }
     }
 
+    pub fn write_result_mut(&mut self) -> Option<&mut WriteResult> {
+        if let LogCommandResult::Write(result) = &mut self.result { Some(result) } else { None }
+    }
+
     pub fn call_replies(&self) -> impl Iterator<Item = &RedisReply> {
         self.write_result().into_iter().flat_map(WriteResult::call_replies)
     }

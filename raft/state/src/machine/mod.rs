@@ -11,7 +11,7 @@
 //!   +---------------------------------------------------------+
 //! ```
 //!
-//! [`ShardStateMachine::apply_entry`] is the only way to change it. It depends only on its arguments, changes only the
+//! [`ShardStateMachine::apply_entry`] is the only way to change its data. It depends only on its arguments, changes only the
 //! state and iterates over nothing unordered, so replicas that apply the same entries in the same order are equal
 //! (invariant 3 of the design). Every input to a result is in the entry or in the state (decision 2). What commands do
 //! to keys is in [`crate::commands`].
@@ -44,6 +44,7 @@ use crate::entry::modifiers::IdempotencyRecord;
 use crate::entry::reply::{LogCommandReply, LogCommandResult, WriteResult};
 use crate::entry::request::{KeyCommand, Upload, UploadStep, WriteRequest};
 use crate::entry::session::{self, SessionError, SessionQuery, SessionResult};
+use crate::entry::tag::TaggedCommand;
 use crate::entry::{LogCommand, TimestampedLogCommands};
 use crate::idempotency::{IdempotencyTable, rejoin_after_replay};
 use crate::keyspace::access_stats::key_hash;
@@ -87,6 +88,7 @@ pub struct ShardStateMachine {
     two_phase: TwoPhaseState,
     direct: DirectCommits,
     seal: Option<Seal>,
+    message_count: u64,
     /// Counts the clones.
     copies: Arc<()>,
 }
@@ -149,6 +151,16 @@ impl ShardStateMachine {
     /// Returns an empty state that counts as a view of this one, for whoever keeps its old values alive in another way.
     pub fn view_marker(&self) -> Self {
         Self { slots: Arc::clone(&self.slots), ..Self::default() }
+    }
+
+    /// Returns how many messages the shard's scripts and transactions have published.
+    pub fn message_count(&self) -> u64 {
+        self.message_count
+    }
+
+    /// Counts the messages of an entry that was just applied, and had these replies.
+    pub fn count_messages(&mut self, tags: &[TaggedCommand], replies: &[LogCommandReply]) {
+        self.message_count += tags.iter().map(|it| it.message_count(replies)).sum::<u64>();
     }
 
     /// Returns what has ended the shard, if it was split or merged.

@@ -13,6 +13,7 @@ mod ephemeral;
 mod events;
 mod eviction;
 mod idempotency;
+mod items;
 mod namespaces;
 mod operations;
 mod properties;

@@ -32,7 +32,7 @@ fn apply(state: &mut ShardStateMachine, stamp: LogTime, command: LogCommand) -> 
     state.apply(&TimestampedLogCommands { stamp, expired_max: 5, eviction: None, commands: vec![command] })
 }
 
-fn seal(state: &mut ShardStateMachine) {
+pub(super) fn seal(state: &mut ShardStateMachine) {
     let seal = Seal { operation: OPERATION, epoch: SlotMapEpoch(state.epoch().0 + 1) };
     apply(state, state.now(), LogCommand::Meta(MetaCommand::Seal(seal)));
 }
@@ -42,7 +42,7 @@ fn first_state(mut draft: ChildDraft, parents: &[ShardStateMachine]) -> ShardSta
     draft.first_state().expect("the parents are sealed")
 }
 
-fn derive(range: (u16, u16), parents: &[ShardStateMachine]) -> ShardStateMachine {
+pub(super) fn derive(range: (u16, u16), parents: &[ShardStateMachine]) -> ShardStateMachine {
     first_state(ChildDraft::new(OPERATION, slots(range)), parents)
 }
 

@@ -29,9 +29,8 @@ pub(super) struct ReadOfCopy {
 
 /// Refuses a request that would read keys behind a cordon, unless it is a stale read of a copy.
 pub(super) fn admit(node: &Node, route: &HttpRoute, uri: &Uri) -> Result<Option<ReadOfCopy>, Box<Problem>> {
-    if node.check_reads_served(false).is_ok()
-        || route.access != RequiredAccess::Read && !MIXED_ROUTE_LABELS.contains(&route.label)
-    {
+    let reads = matches!(route.access, RequiredAccess::Read | RequiredAccess::Watch);
+    if node.check_reads_served(false).is_ok() || !reads && !MIXED_ROUTE_LABELS.contains(&route.label) {
         return Ok(None);
     }
     let query = QueryParams::pick(uri, &[QueryParam::Consistency, QueryParam::MaxStaleness])?;

@@ -363,6 +363,11 @@ fn openapi_list_and_bulk_params() -> Value {
             "description": "The line number of the body's first line, to resume a file.",
             "schema": { "type": "integer", "minimum": 1, "maximum": 1_u64 << 47, "default": 1 },
         },
+        "keep_expiry": {
+            "name": "keep_expiry", "in": "query",
+            "description": "Whether a key without a TTL stays so, whatever its namespace's default. An export's manifest implies it.",
+            "schema": { "type": "boolean" },
+        },
         "only_absent": {
             "name": "if_absent", "in": "query",
             "description": "Whether to leave existing keys unchanged.",

@@ -9,7 +9,7 @@ use steadfast_client::api::key::parse_text_or_base64;
 use steadfast_client::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_service::keys::all_keys::DeletePrefixError;
+use steadfast_service::keys::all_keys::{DeletePrefixError, PrefixDeletion};
 use steadfast_service::modifiers::WriteModifiers;
 use tokio::time::Instant;
 
@@ -53,7 +53,7 @@ pub(super) async fn handle_delete_prefix(
     let login = app.login.clone().unwrap_or_else(default);
     // The prefix is not logged: it may be a whole key.
     let mut change = app.authenticator.audit.begin_change(&login.actor, format!("POST {PATH}"));
-    match node.keys().delete_prefix(Some(db), &prefix, deadline).await {
+    match node.keys().delete_prefix(PrefixDeletion::new(Some(db), prefix.clone()), deadline).await {
         Ok(deleted) => {
             change.outcome = "applied";
             change.detail = Some(format!("deleted {deleted} keys"));

@@ -383,7 +383,7 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("POST", "/v1/import", "import", call!(bulk::handle_import))
         .summary("Imports the keys of an export.")
         .with_metric_label_and_access("import", RequiredAccess::Write)
-        .parameters(&["first_line", "only_absent", "import_db", "idempotency_key", "timeout"])
+        .parameters(&["first_line", "only_absent", "keep_expiry", "import_db", "idempotency_key", "timeout"])
         .body(BodyKind::Lines)
         .responses(&[ok_json_response::<ImportAnswer>("All lines are imported.")])
         .error_statuses(&[400, 403, 408, 409, 413, 415, 422, 503, 504, 507]),

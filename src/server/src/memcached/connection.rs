@@ -8,6 +8,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{Database, LogTime, Revision, ValueMetadata};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_raft::replica::write::returning::as_one_client;
+use steadfast_service::keys::all_keys::PrefixDeletion;
 use steadfast_state::commands::paged::ReplyFragment;
 use steadfast_state::commands::prepared::PreparedCall;
 use steadfast_state::commands::string::memcached::{Item, MC_DEL};
@@ -500,7 +501,7 @@ impl MemcachedSession {
         let (port, node) = (&self.port, &self.port.node);
         let replaced = node.keys().scheduled_flush(port.deadline()).await;
         let replaced = replaced.map_err(|error| request_error_reply(&error))?;
-        flush_keys(port, Some(Database::ZERO)).await?;
+        flush_keys(port, PrefixDeletion::of_items(node)).await?;
         let Some(time) = replaced else { return Ok(()) };
         node.keys().cancel_flush(time, port.deadline()).await.map_err(|error| {
             let why = format!("the keys are deleted, but the delayed flush may still run: {error}; send it again");

@@ -61,6 +61,8 @@ pub(crate) struct RedisClientInfo {
     details: Mutex<RedisClientDetails>,
     /// Whether the name of the client's latest command is in lower case.
     uses_lower_case: AtomicBool,
+    /// Whether the client has shown that it [waits out an outage](super::patience).
+    is_patient: AtomicBool,
     must_close: AtomicBool,
     is_aborted: AtomicBool,
     wakeup: AtomicWaker,
@@ -119,6 +121,7 @@ impl RedisClientRegistry {
             last_request_at: AtomicU64::new(now),
             details: Mutex::default(),
             uses_lower_case: AtomicBool::new(false),
+            is_patient: AtomicBool::new(false),
             must_close: AtomicBool::new(false),
             is_aborted: AtomicBool::new(false),
             wakeup: AtomicWaker::new(),
@@ -169,13 +172,14 @@ impl RedisClientRegistry {
         (0 < left_ms).then(|| Duration::from_millis(left_ms))
     }
 
-    /// Gracefully closes all clients but those that read stale data or watch the node itself.
+    /// Gracefully closes all clients but those that read stale data, watch the node itself, or wait out an outage.
     pub(super) fn close_users_of_majority(&self) {
         let now = self.now_ms();
         self.close_gracefully(|client| {
             let (details, idle_ms) = (client.lock_details(), now.saturating_sub(client.last_request_at.load(Relaxed)));
             let is_polling = matches!(details.command, "INFO" | "PING") && idle_ms < POLLING_GAP_MAX_MS;
-            details.is_waiting() || !(details.allows_stale_reads || is_polling || details.command == "MONITOR")
+            let stays = details.allows_stale_reads || is_polling || details.command == "MONITOR" || client.is_patient();
+            details.is_waiting() || !stays
         });
     }
 
@@ -343,6 +347,15 @@ impl RedisClientInfo {
     #[inline]
     pub(super) fn note_spelling(&self, name: &[u8]) {
         self.uses_lower_case.store(name.first().is_some_and(u8::is_ascii_lowercase), Relaxed);
+    }
+
+    pub(super) fn set_patient(&self) {
+        self.is_patient.store(true, Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn is_patient(&self) -> bool {
+        self.is_patient.load(Relaxed)
     }
 
     pub(super) fn uses_lower_case(&self) -> bool {

@@ -32,7 +32,7 @@ use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, Connection
 use super::commands::{COMMANDS, add_modifier, answer_keyless_subcommand, is_keyless_subcommand};
 use super::parser::RespRequest;
 use super::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline};
-use super::publish::{PendingPublish, is_publish};
+use super::publish::PendingPublish;
 use super::rdb::send_rdb_file;
 use super::reply::is_definitely_not_applied;
 use super::sentinel::check_sentinel_command;
@@ -40,7 +40,7 @@ use super::session::{RedisSession, ReplyMode};
 use super::split::{CrossSlotSplitCommand, split_by_slot};
 use super::stream::{open_large_read, send_streamed};
 use super::tracking::connection::push_while;
-use super::transaction::{concerns_all_keys, deep_copy_args, is_fcall};
+use super::transaction::{concerns_all_keys, deep_copy_args, is_fcall, is_publish};
 use super::wire::BufferedRedisConnection;
 use super::{monitor, pop};
 use crate::access::audit::AuditActor;

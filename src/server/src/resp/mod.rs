@@ -89,6 +89,7 @@ mod metrics;
 mod monitor;
 mod opening;
 mod parser;
+mod patience;
 mod pause;
 mod peers;
 mod pipeline;

@@ -37,8 +37,10 @@ pub(super) async fn execute_blocking(
     queues.yield_if_many_keys(wait.keys.len()).await;
     let call = RedisCall { args: deep_copy_args(&call.args), ..*call };
     session.client.note_command(call.name(), None);
+    session.port.note_blocking_time(&session.client, wait.timeout);
     let mut blocking = BlockingCall::new(queues, session.login.node.clone(), call, wait);
-    let result = match blocking.try_without_blocking().await.transpose() {
+    // A pop's item is lost unless its outcome is found, so a second attempt could do no more harm.
+    let result = match session.port.settling(true, blocking.try_without_blocking()).await.transpose() {
         Some(result) => result,
         // The call is also copied into the queues of its keys.
         None if !wire.memory.try_move_input_to_parked_pool(2 * args_memory_bytes(&blocking.call().args)) => {
@@ -112,7 +114,7 @@ async fn wait_and_retry_blocked_call(
             return Err(RedisClientDisconnected);
         }
         if let Some(turn) = turn
-            && let Some(result) = blocking.retry_on_turn(place, turn).await.transpose()
+            && let Some(result) = session.port.settling(true, blocking.retry_on_turn(place, turn)).await.transpose()
         {
             return Ok(result);
         }

@@ -14,13 +14,8 @@ use super::session::RedisSession;
 #[derive(Debug)]
 pub(super) struct PendingPublish(Result<PendingPublishReply, Failure>);
 
-/// Whether these words are a complete `PUBLISH` or `SPUBLISH`.
-pub(super) fn is_publish(args: &[Bytes]) -> bool {
-    matches!(args, [name, _, _] if is_keyword(name, "PUBLISH") || is_keyword(name, "SPUBLISH"))
-}
-
 impl PendingPublish {
-    /// Sends the message of words that pass [`is_publish`], if the client may.
+    /// Sends the message of words that pass [`is_publish`](super::transaction::is_publish), if the client may.
     pub(super) async fn send(table: ConnectionCommandTable, session: &RedisSession, args: &[Bytes]) -> Self {
         if let Err(why) = table.check_acl_for_command(session, args).and_then(|()| session.check_command_served(args)) {
             return Self(Err(why));

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use steadfast_codec::limits;
 use steadfast_codec::types::{Database, Key, Slot};
+use steadfast_codec::{Feature, limits};
 use steadfast_lua::declares_no_writes;
 use steadfast_lua::library::is_stand_in;
 use steadfast_service::Node;
@@ -16,14 +17,17 @@ use steadfast_service::modifiers::WriteModifiers;
 use steadfast_state::commands::args::parse_db;
 use steadfast_state::commands::eval::NO_FUNCTION;
 use steadfast_state::commands::key::keyspace::{KeyspaceCommand, is_info_section_asked};
+use steadfast_state::commands::script::KEYSPACE;
 use steadfast_state::commands::{CommandSpec, KeySpec};
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{Condition, Predicate};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::CommandPermission;
+use tokio::time::Instant;
 
 use super::parser::args_memory_bytes;
+use super::patience::are_repeatable;
 use super::port::RedisPortState;
 use super::reply::{read_error_reply, request_error_reply};
 use crate::listener::MemoryReservation;
@@ -126,6 +130,28 @@ impl MultiState {
     /// Whether `EXEC` would run a flush or a swap.
     pub(super) fn changes_all_keys(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| !queue.audited.is_empty())
+    }
+
+    /// Makes a call of each `PUBLISH` in a transaction that writes, so that its message follows the log. Such calls run
+    /// as scripts do, which rules out a transaction beyond their lowest limits.
+    pub(super) fn turn_messages_into_calls(&mut self, node: &Node) {
+        let bytes_max = 2 * node.commands().request_limits().value_bytes_max;
+        let Some(queue) = self.queue.as_mut().filter(|it| !it.deferred.is_empty()) else { return };
+        let fits = queue.calls.len() < limits::SCRIPT_WRITES_MAX && queue.entry_bytes < bytes_max;
+        let writes = |call: &RedisCall| call.changes_data() && call.keys().next().is_some();
+        if !(fits && queue.calls.iter().any(writes) && node.cluster_has(Feature::LoggedMessages)) {
+            return;
+        }
+        for (position, args) in std::mem::take(&mut queue.deferred) {
+            if !is_publish(&args) {
+                queue.deferred.push((position, args));
+                continue;
+            }
+            let index = position - queue.deferred.len();
+            queue.calls.insert(index, RedisCall::of(&KEYSPACE, Database::ZERO, args));
+            let indexes = queue.functions.iter_mut().chain(&mut queue.reports).map(|(index, _)| index);
+            indexes.chain(queue.audited.iter_mut().map(|it| &mut it.0)).for_each(|it| *it += usize::from(index <= *it));
+        }
     }
 
     /// Takes the indexes, names and arguments of the queued calls that the audit log records.
@@ -233,8 +259,13 @@ impl MultiState {
         }
     }
 
-    pub(super) async fn watch(&mut self, port: &RedisPortState, db: Database, keys: &[Bytes]) -> Result<(), Failure> {
-        self.add_watched(port, db, keys).await.inspect_err(|_| self.record_failed_watch(keys))?;
+    pub(super) async fn watch(
+        &mut self,
+        port: &RedisPortState,
+        (db, keys): (Database, &[Bytes]),
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        self.add_watched(port, (db, keys), deadline).await.inspect_err(|_| self.record_failed_watch(keys))?;
         if self.failed_watches != WatchCommandErrors::None
             && self.failed_watches == WatchCommandErrors::One(hash_keys(keys))
         {
@@ -244,9 +275,13 @@ impl MultiState {
     }
 
     /// Watches all of these keys, or none of them.
-    async fn add_watched(&mut self, port: &RedisPortState, db: Database, keys: &[Bytes]) -> Result<(), Failure> {
+    async fn add_watched(
+        &mut self,
+        port: &RedisPortState,
+        (db, keys): (Database, &[Bytes]),
+        deadline: Instant,
+    ) -> Result<(), Failure> {
         let keys = self.admit_watched(&port.node, db, keys)?;
-        let deadline = port.deadline();
         let read = |key: Key| async move {
             let condition = port.node.keys().read_unchanged_condition(key, deadline).await;
             condition.map_err(|error| read_error_reply(&error))
@@ -363,6 +398,7 @@ impl MultiState {
         &mut self,
         port: &RedisPortState,
         node: &Node,
+        timeout: Duration,
     ) -> Result<Option<(Vec<RedisReply>, CommandsDeferredAfterExec)>, Failure> {
         let MultiQueue { mut calls, functions, rewritten, deferred, modifiers, aborted, .. } =
             self.queue.take().ok_or("EXEC without MULTI")?;
@@ -394,7 +430,7 @@ impl MultiState {
             let hint = if port.is_for_cluster_clients { ", or to the port of --redis" } else { "" };
             return Err(refusal.with_suffix(hint));
         }
-        let deadline = port.deadline();
+        let deadline = Instant::now() + timeout;
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
         let modified = modifiers.map(|modifiers| node.with_modifiers(*modifiers));
         let node = modified.as_ref().unwrap_or(node);
@@ -402,7 +438,7 @@ impl MultiState {
             let recorded = node.keys().find_recorded_result(calls, deadline).await;
             recorded.transpose().ok_or_else(|| discarded_error(&NO_FUNCTION))?.map(|response| response.body)
         } else {
-            node.keys().exec_transaction(watched, calls, deadline).await
+            port.settling(are_repeatable(&calls), node.keys().exec_transaction(watched, calls, deadline)).await
         };
         match executed {
             Ok(WriteResult::Undone(why)) => Err(why.to_execabort_error()),
@@ -452,6 +488,11 @@ pub(super) fn deep_copy_args(args: &[Bytes]) -> Vec<Bytes> {
 pub(super) fn concerns_all_keys(args: &[Bytes]) -> bool {
     let command = KeyspaceCommand::by_name(&args[0]);
     command.is_some_and(|it| it != KeyspaceCommand::Info || is_info_section_asked(&args[1..], "keyspace"))
+}
+
+/// Whether these words are a complete `PUBLISH` or `SPUBLISH`.
+pub(super) fn is_publish(args: &[Bytes]) -> bool {
+    matches!(args, [name, _, _] if name.eq_ignore_ascii_case(b"PUBLISH") || name.eq_ignore_ascii_case(b"SPUBLISH"))
 }
 
 pub(super) fn is_fcall(name: &[u8]) -> bool {

@@ -5,6 +5,7 @@
 //!   connect http       node=1 db=0 app patience_ms=300 hangs_up
 //!   connect memcached  node=3 binary
 //!   connect watch, connect near-cache      see `observers`
+//!   connect subscriber, connect publisher  see `subscribers`
 //! ```
 //!
 //! `app` is the restricted user. A client whose patience ends goes on at the next node. Unless it `hangs_up`, the run
@@ -12,6 +13,7 @@
 
 pub(crate) mod observers;
 pub(crate) mod slot_maps;
+pub(crate) mod subscribers;
 mod swaps;
 mod variables;
 pub(crate) mod wire;

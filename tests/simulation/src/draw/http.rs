@@ -261,7 +261,7 @@ impl Draw {
                 self.chance(30).then(|| line["ttl_ms"] = json!(self.ttl(1)));
                 request(
                     "POST /v1/import",
-                    &format!("{common} first_line=2 {}", self.pick(&["", "if_absent=true"])),
+                    &format!("{common} first_line=2 {}", self.pick(&["", "if_absent=true", "keep_expiry=false"])),
                     &format!("{line}|"),
                 )
             }

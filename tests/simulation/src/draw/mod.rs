@@ -267,7 +267,9 @@ impl Draw {
             is_app && text.contains(HIDDEN_KEY) && has_script && has(&["MULTI", "pcall"]),
             // The model sees what a script changes, but not what it stores again.
             has_script && has(&["EPHEMERAL", "session"]) && STORING_COMMANDS.iter().any(|it| text.contains(it)),
-            has(&["FLUSHALL"]) && self.has_registers(),
+            has(&["FLUSHALL"]) && (self.has_registers() || self.has_subscribers()),
+            // The model follows the latest release.
+            self.holds_upgrade() && (has(&["flush_all"]) || text.contains("OBJECT SESSION")),
         ];
         !faults.contains(&true)
     }

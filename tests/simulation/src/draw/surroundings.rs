@@ -71,6 +71,16 @@ impl Draw {
         self.has("reshards", 30) && (self.nodes <= 3 || !self.has_wrong_clocks())
     }
 
+    /// Whether the cluster may still do without the features of this release.
+    pub(super) fn holds_upgrade(&self) -> bool {
+        self.has("hold_upgrade=true", 4)
+    }
+
+    /// The publishers' counters must not be evicted.
+    pub(super) fn has_subscribers(&self) -> bool {
+        self.has("subscribers", 30) && !self.has_memory_max() && !self.holds_upgrade()
+    }
+
     pub(super) fn has_namespace(&self) -> bool {
         self.has("namespace", 25)
     }
@@ -170,6 +180,9 @@ impl Draw {
             ];
             self.add(0, &format!("o{}", number + 1), &join_chosen(words));
         }
+        if self.has_subscribers() {
+            self.add_subscribers();
+        }
         if self.has("backups", 30) {
             self.add_actor("backup", "http", 2, |_| "GET /v1/backup".to_owned());
         }
@@ -189,6 +202,18 @@ impl Draw {
         }
         if self.reshards() {
             self.add_reshards();
+        }
+    }
+
+    fn add_subscribers(&mut self) {
+        for number in 1..=self.number(1..=3) {
+            let node = self.number(1..=self.nodes);
+            self.add(0, &format!("s{number}"), &format!("connect subscriber node={node}"));
+        }
+        for number in 1..=self.number(2..=3) {
+            let (node, pause_ms) = (self.number(1..=self.nodes), self.pick(&[10, 50, 200]));
+            let by = self.pick(&["script", "script", "shards", "transaction", "transaction", "publish"]);
+            self.add(0, &format!("p{number}"), &format!("connect publisher node={node} by={by} pause_ms={pause_ms}"));
         }
     }
 

@@ -19,6 +19,10 @@ fn call(words: &str, value: &Bytes) -> RedisCall {
     store::call(Database::ZERO, &words[0], args)
 }
 
+fn flush_of_items() -> RedisCall {
+    call("DELPREFIX = 1000 ALL ITEMS", &Bytes::new())
+}
+
 fn outcome(outcome: ItemOutcome) -> Value {
     to_value(&RedisReply::from(outcome), Dialect::Resp2)
 }
@@ -121,9 +125,9 @@ impl Translator<'_> {
             }
             ["get" | "gets", ref keys @ ..] => return self.add_gets(keys, &fate),
             ["mg", key, ref flags @ ..] => return self.add_meta_get(key, flags, fate),
-            ["flush_all", "0"] => "KEYSPACE FLUSHDB".to_owned(),
+            ["flush_all", "0"] => return self.add_call(flush_of_items(), fate.map_success(|_| Value::Any)),
             ["flush_all", _] if matches!(fate, Fate::Refused) => return,
-            ["flush_all", _] => return self.add_call(call("KEYSPACE FLUSHDB", &value), Fate::Unknown),
+            ["flush_all", _] => return self.add_call(flush_of_items(), Fate::Unknown),
             ["gat" | "gats", seconds, key] => format!("MC.GAT {key} {}", expiry(seconds, "PERSIST")),
             ["touch", key, seconds] => format!("MC.TOUCH {key} {}", expiry(seconds, "PERSIST")),
             ["set", key, flags, seconds] => format!("MC.SET {key} = FLAGS {flags} {}", expiry(seconds, "")),

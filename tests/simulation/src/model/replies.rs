@@ -48,6 +48,7 @@ fn likeness(name: &str, text: &str) -> Likeness {
         "XINFO" if text.contains("CONSUMERS") => Likeness::Ages,
         "XREADGROUP" if text.contains("CLAIM") => Likeness::Claims,
         "OBJECT" if text.contains("IDLETIME") => Likeness::Shape,
+        "OBJECT" if text.contains("SESSION") => Likeness::Unlike,
         "DUMP" | "ITEMS" | "KEYVERSION" | "MEMORY" | "HRANDFIELD" | "SRANDMEMBER" | "ZRANDMEMBER" => Likeness::Shape,
         "MISSLEASE" => Likeness::Revisions,
         _ if name.starts_with("MC.") => Likeness::Revisions,

@@ -707,7 +707,8 @@ fn content_hash(stored: &StoredKeyValue) -> u64 {
     stored.as_collection().into_iter().for_each(|collection| collection.encode_into(&mut bytes));
     if let Some(string) = stored.as_string() {
         let metadata = string.metadata();
-        (xxh3_64(string.value_bytes()), metadata.flags, metadata.is_stale, metadata.is_claimed).hash(&mut hasher);
+        (xxh3_64(string.value_bytes()), metadata.flags, metadata.is_stale, metadata.is_claimed, metadata.is_item)
+            .hash(&mut hasher);
     }
     (xxh3_64(&bytes), stored.kind().name(), stored.is_miss_lease(), stored.deadline().map(|it| it.0)).hash(&mut hasher);
     hasher.finish()

@@ -48,6 +48,7 @@ pub(super) struct PartialRestore<'a> {
     /// `None`: the keys go as [lines](super::lines).
     cluster: Option<TargetCluster>,
     selection: &'a KeySelection,
+    node_release: Option<ReleaseVersion>,
     input: &'a RepeatableInput,
     plan: PartialRestorePlan,
 }
@@ -113,7 +114,7 @@ impl<'a> PartialRestore<'a> {
         if cluster.is_some() {
             check(plan.needs).await?;
         }
-        Ok(Self { client, cluster, selection, input, plan })
+        Ok(Self { client, cluster, node_release: release, selection, input, plan })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -125,9 +126,12 @@ impl<'a> PartialRestore<'a> {
     }
 
     pub(super) async fn namespace_warnings(&self) -> Result<Vec<String>, ClientError> {
-        let release = self.cluster.as_ref().and(self.plan.budgets.release);
-        let keeps_deadlines = release.is_some_and(|it| Rule::RestoredKeysKeepDeadlines.holds_in(it));
-        namespace_warnings(self.client, &self.selection.prefix, !keeps_deadlines).await
+        namespace_warnings(self.client, &self.selection.prefix, !self.keeps_deadlines()).await
+    }
+
+    fn keeps_deadlines(&self) -> bool {
+        let release = if self.cluster.is_some() { self.plan.budgets.release } else { self.node_release };
+        release.is_some_and(|it| Rule::RestoredKeysKeepDeadlines.holds_in(it))
     }
 
     pub(super) fn plan_as_output(&self) -> BackupOutput {
@@ -279,7 +283,7 @@ impl<'a> PartialRestore<'a> {
             .await?;
         let [low, high, ..] = random_number().to_le_bytes();
         let mut part = ImportPart { import_id: u16::from_le_bytes([low, high]), ..ImportPart::default() };
-        let mut count = 0;
+        let (mut count, client) = (0, self.client.clone().with_imported_expiry(self.keeps_deadlines()));
         for keys in self.keys_to_store() {
             let keys = keys?;
             let mut bodies = import_bodies(&keys, self.plan.made_at).peekable();
@@ -287,7 +291,7 @@ impl<'a> PartialRestore<'a> {
                 let is_continued = bodies.peek().is_some_and(|next| continues_key(next));
                 part = ImportPart { continues: part.is_continued, is_continued, ..part };
                 // Line 1 would be taken for a manifest.
-                count += self.client.import_part(body, 2, self.selection.if_absent, part).await?.stored;
+                count += client.import_part(body, 2, self.selection.if_absent, part).await?.stored;
             }
             // An import skips a key that has expired.
             let now = LogTime(wall_ms());

@@ -45,6 +45,7 @@ pub(crate) struct MemcachedServerReader {
     /// The `md` commands that give back the rights to recache which the batch has won.
     give_back: Vec<Vec<u8>>,
     pub(crate) skipped: SkippedMemcachedKeys,
+    pub(crate) marks_items: bool,
     bar: ProgressBar,
 }
 
@@ -82,6 +83,7 @@ impl MemcachedServer {
             asked_at: Instant::now(),
             give_back: Vec::new(),
             skipped: SkippedMemcachedKeys::default(),
+            marks_items: false,
             bar: ProgressBar::hidden(),
         })
     }
@@ -122,7 +124,8 @@ impl MemcachedServerReader {
         self.bar.inc(1);
         match lookup.map_err(|error| server_io_error(self.name(), &error))? {
             MemcachedLookup::Found { value, flags, ttl_ms } if ttl_ms != Some(0) => {
-                Line { flags, ttl_ms, ..Line::of(&key.name, &value) }.push_to(part);
+                Line { flags, ttl_ms, memcached: self.marks_items && flags == 0, ..Line::of(&key.name, &value) }
+                    .push_to(part);
             }
             MemcachedLookup::Unimportable(why) if self.skipped.last_line < number => {
                 self.skipped.keys.add(&why, &key.name);

@@ -9,33 +9,39 @@
 //! # Invariants
 //!
 //! 1. Delivery is at most once: a node passes over the messages that it is sent again.
-//! 2. The messages of one publisher arrive in order.
+//! 2. The messages of one publisher arrive in order, and so do those of one shard's [log](logged).
 //! 3. A subscription is confirmed before its first message, and gets all that is published from
-//!    then on, or its subscriber is dropped. The exception is a node that ends with messages that it could not pass on.
+//!    then on, or its subscriber is dropped. A publisher waits until the other nodes have its message, or until the
+//!    disk [says](undelivered) that one lacks it.
 //! 4. Queues are bounded. A slow subscriber is dropped, and so are those of a node that has lost messages.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use futures_util::future::{BoxFuture, join3};
+use futures_util::future::{BoxFuture, join5};
 use parking_lot::Mutex;
 use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::replicas::LocalReplicas;
+use tokio::time::Instant;
 
+use self::logged::MessageCursors;
 use self::notifications::KeyspaceNotifications;
 use self::registry::{NumberedSubscription, SubscriptionRegistry};
 use self::relay::PubSubRelay;
+use self::undelivered::UndeliveredMark;
 use super::EventsHandle;
 use super::watch::ChangeFeed;
 use crate::census::{CensusExchange, run_census};
 
 pub(crate) mod census;
+mod logged;
 pub mod notifications;
 pub(crate) mod pieces;
 pub(crate) mod query;
 mod registry;
 mod relay;
+mod undelivered;
 
 pub use registry::{Delivery, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionLimitError};
 pub use relay::PendingPublishReply;
@@ -48,6 +54,8 @@ pub(crate) struct PubSubBroker {
     feed: Arc<ChangeFeed>,
     registry: Arc<SubscriptionRegistry>,
     relay: PubSubRelay,
+    cursors: MessageCursors,
+    undelivered: Arc<UndeliveredMark>,
     census: CensusExchange,
     notifications: KeyspaceNotifications,
     /// Held during a delivery, so that all local subscribers get messages in the same order.
@@ -96,7 +104,7 @@ impl<'a> EventsHandle<'a> {
     ) -> BoxFuture<'a, Result<usize, ChannelNameTooLong>> {
         Box::pin(async move {
             ChannelNameTooLong::check(channel)?;
-            Ok(self.inner.channels.publish(to, channel, payload, false).await.local)
+            Ok(self.inner.channels.publish(to, channel, payload, false).await.total().await)
         })
     }
 
@@ -128,13 +136,16 @@ impl<'a> EventsHandle<'a> {
 impl PubSubBroker {
     pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, feed: Arc<ChangeFeed>) -> Self {
         let registry = Arc::new(SubscriptionRegistry::new(Arc::clone(replicas.script_runner.host())));
-        let (relay, census, notifications, order) = Default::default();
-        Self { ctx, replicas, feed, registry, relay, census, notifications, order }
+        let (relay, cursors, census, notifications, order) = Default::default();
+        let undelivered = UndeliveredMark::new(&ctx.directory);
+        Self { ctx, replicas, feed, registry, relay, cursors, undelivered, census, notifications, order }
     }
 
     /// Relays messages and counts of subscribers, and publishes keyspace notifications, until the node stops.
     pub(crate) async fn run(&self) {
-        join3(relay::run_relay(self), run_census(self, &self.ctx), notifications::run_keyspace_notifier(self)).await;
+        let (census, notifier) = (run_census(self, &self.ctx), notifications::run_keyspace_notifier(self));
+        join5(relay::run_relay(self), logged::run_outbox(self), undelivered::run_mark_upkeep(self), census, notifier)
+            .await;
     }
 
     async fn publish(
@@ -155,18 +166,19 @@ impl PubSubBroker {
         }
         let _order = self.order.lock();
         let recipients = registry.recipients(to, channel, |_| true);
-        let mut count = PendingPublishReply::new(recipients.len());
-        if recipients.is_empty() && peers.is_empty() {
-            return count;
+        let local = recipients.len();
+        if 0 < local || !peers.is_empty() {
+            let message = PubSubMessage::new(to, channel, payload, registry.queued_bytes());
+            relay.push(Some(&message), None, Instant::now(), &peers);
+            registry.deliver(&message, recipients);
         }
-        let message = PubSubMessage::new(to, channel, payload, registry.queued_bytes());
-        relay.push(
-            &message,
-            peers.iter().map(|peer| (peer.node_id(), peer.is_connected())),
-            counts_peers.then_some(&mut count),
-        );
-        registry.deliver(&message, recipients);
-        count
+        self.await_arrival(local, counts_peers)
+    }
+
+    /// Returns what waits until the peers have all messages so far, and counts the subscribers of the last.
+    fn await_arrival(&self, local: usize, counts_peers: bool) -> PendingPublishReply {
+        let mark = self.numbers_messages().then(|| Arc::clone(&self.undelivered));
+        self.relay.await_arrival(PendingPublishReply::new(local, counts_peers, mark))
     }
 
     fn numbers_messages(&self) -> bool {

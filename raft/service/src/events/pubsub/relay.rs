@@ -3,8 +3,9 @@
 //! Each node gets a frame at a time, with all that was published meanwhile:
 //!
 //! ```text
-//!   frame     3 | boot u64 | first number u64 | option age of the last lost message u32 | (age u32 | message) ...
+//!   frame     3 | boot u64 | first number u64 | option age of the last lost message u32 | item ...
 //!             1 | message ...                                  until all nodes number their messages
+//!   item      age u32 | option (shard u32 | number u64 | is resent u8) | has a message u8 | message
 //!   message   to u8 | channel u16 + bytes | payload u32 + bytes
 //!   answer    subscribers u32 ...
 //! ```
@@ -30,11 +31,14 @@ use steadfast_codec::types::{BootNumber, NodeId};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, U16PrefixedBytesCodec, limits};
 use steadfast_io::transport::call::{RawBody, Repeated};
 use steadfast_io::transport::frame::PeerRequestRefusal;
+use steadfast_io::transport::peer::PeerHandle;
+use steadfast_raft::replica::messages::MessagePlace;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::pieces::{self, PubSubFrameAssembler};
 use super::registry::NumberedSubscription;
+use super::undelivered::UndeliveredMark;
 use super::{PubSubBroker, PubSubMessage, SubscriptionKind};
 
 const UNNUMBERED: u8 = 1;
@@ -46,36 +50,41 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 const FRAME_BYTES: usize = 256 << 10;
 /// How long publishers wait for a peer that takes nothing. After that, its queue is emptied.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long publishers wait for a peer's count of subscribers. While an answer is this late, they skip that peer's
-/// count.
+/// How long publishers wait for a peer to confirm a message. While an answer is this late, they do not wait for that peer.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Passes a peer's count of a message's subscribers to the publisher, if the publisher wants the count.
-type CountSender = Option<oneshot::Sender<u32>>;
-
-/// How many subscribers a message has reached at this node, and the counts that other nodes still owe.
+/// How many subscribers a message has reached at this node, and the counts with which other nodes will confirm it.
 #[derive(Debug)]
 pub struct PendingPublishReply {
-    pub(super) local: usize,
+    local: usize,
     remote: Vec<oneshot::Receiver<u32>>,
+    counts_peers: bool,
+    is_peer_behind: bool,
+    /// `None` until all nodes number their messages.
+    mark: Option<Arc<UndeliveredMark>>,
     deadline: Instant,
 }
 
 impl PendingPublishReply {
-    pub(super) fn new(local: usize) -> Self {
-        Self { local, remote: Vec::new(), deadline: Instant::now() + COUNT_TIMEOUT }
+    pub(super) fn new(local: usize, counts_peers: bool, mark: Option<Arc<UndeliveredMark>>) -> Self {
+        let deadline = Instant::now() + COUNT_TIMEOUT;
+        Self { local, remote: Vec::new(), counts_peers, is_peer_behind: false, mark, deadline }
     }
 
-    /// Returns the number of subscribers at all nodes, without the nodes that are late or lost.
-    pub fn total(self) -> BoxFuture<'static, usize> {
+    /// Waits for the other nodes, and returns the number of subscribers, without those of nodes that are late or lost.
+    pub fn total(mut self) -> BoxFuture<'static, usize> {
         Box::pin(async move {
-            let mut total = self.local;
+            let mut remote = 0;
             for count in self.remote {
-                if let Ok(Ok(count)) = timeout_at(self.deadline, count).await {
-                    total += count as usize;
+                match timeout_at(self.deadline, count).await {
+                    Ok(Ok(count)) => remote += count as usize,
+                    Ok(Err(_)) | Err(_) => self.is_peer_behind = true,
                 }
             }
-            total
+            if let Some(mark) = self.mark.filter(|_| self.is_peer_behind) {
+                mark.set().await;
+            }
+            self.local + if self.counts_peers { remote } else { 0 }
         })
     }
 }
@@ -105,13 +114,24 @@ struct RelayQueue {
     lost_at: Option<Instant>,
     /// Whether publishers do not wait for this peer, because it is away or has taken nothing for too long.
     is_stuck: bool,
+    /// Whether the peer was connected when the last message was queued.
+    is_connected: bool,
 }
 
 #[derive(Debug)]
 struct QueuedMessage {
-    message: Arc<PubSubMessage>,
+    /// `None` only announces a place.
+    message: Option<Arc<PubSubMessage>>,
+    place: Option<MessagePlace>,
     published_at: Instant,
-    count: CountSender,
+    /// The publishers that wait for the peer's count of subscribers.
+    waiting: Vec<oneshot::Sender<u32>>,
+}
+
+impl QueuedMessage {
+    fn bytes(&self) -> usize {
+        self.message.as_ref().map_or(size_of::<Self>(), |it| it.accounted_bytes())
+    }
 }
 
 #[derive(Debug)]
@@ -129,7 +149,7 @@ impl RelayQueue {
 
     fn pop(&mut self) -> Option<QueuedMessage> {
         let first = self.messages.pop_front()?;
-        self.bytes -= first.message.accounted_bytes();
+        self.bytes -= first.bytes();
         self.first_number += 1;
         Some(first)
     }
@@ -139,7 +159,8 @@ impl RelayQueue {
             tracing::warn!(%node, "the peer takes no published messages, so it will disconnect its subscribers");
         }
         while let Some(lost) = self.pop() {
-            self.lost_at = Some(lost.published_at);
+            // A node that has missed a shard's message learns so from the next one, or from the next leader.
+            self.lost_at = self.lost_at.max(lost.message.map(|_| lost.published_at));
         }
     }
 
@@ -161,9 +182,9 @@ impl RelayQueue {
                 break;
             }
             if boot.is_some() {
-                age_ms(queued.published_at).put(&mut body);
+                (age_ms(queued.published_at), queued.place, queued.message.is_some()).put(&mut body);
             }
-            encode_message(&mut body, &queued.message);
+            queued.message.iter().for_each(|message| encode_message(&mut body, message));
             numbers.end += 1;
         }
         self.unanswered = Some(SentFrame { sent_at, numbers, lost_at: self.lost_at, is_numbered: boot.is_some() });
@@ -178,10 +199,10 @@ impl RelayQueue {
             let count = counts.next();
             // The queue may have been emptied meanwhile.
             if number == self.first_number
-                && let Some((sender, count)) = self.pop().and_then(|it| it.count).zip(count)
+                && let Some((confirmed, count)) = self.pop().zip(count)
             {
-                // The publisher may have stopped waiting.
-                sender.send(count).ok();
+                // A publisher may have stopped waiting.
+                confirmed.waiting.into_iter().for_each(|publisher| publisher.send(count).unwrap_or(()));
             }
         }
     }
@@ -210,30 +231,58 @@ impl PubSubRelay {
         }
     }
 
-    /// Queues a message for the peers, each of which comes with whether it is connected.
     pub(super) fn push(
         &self,
-        message: &Arc<PubSubMessage>,
-        peers: impl Iterator<Item = (NodeId, bool)>,
-        mut count: Option<&mut PendingPublishReply>,
+        message: Option<&Arc<PubSubMessage>>,
+        place: Option<MessagePlace>,
+        published_at: Instant,
+        peers: &[PeerHandle],
     ) {
-        let (mut queues, published_at) = (self.queues.lock(), Instant::now());
-        for (node, is_connected) in peers {
-            let queue = queues.entry(node).or_default();
-            queue.is_stuck |= !is_connected;
+        let mut queues = self.queues.lock();
+        for peer in peers {
+            let queue = queues.entry(peer.node_id()).or_default();
+            queue.is_connected = peer.is_connected();
+            queue.is_stuck |= !queue.is_connected;
             if queue.is_stuck && queue.is_full() {
-                queue.discard_all(node);
+                queue.discard_all(peer.node_id());
             }
-            let is_late = queue.unanswered.as_ref().is_some_and(|it| COUNT_TIMEOUT <= published_at - it.sent_at);
-            let count = count.as_mut().filter(|_| is_connected && !is_late).map(|count| {
-                let (sender, receiver) = oneshot::channel();
-                count.remote.push(receiver);
-                sender
-            });
-            queue.bytes += message.accounted_bytes();
-            queue.messages.push_back(QueuedMessage { message: Arc::clone(message), published_at, count });
+            let queued = QueuedMessage { message: message.cloned(), place, published_at, waiting: Vec::new() };
+            queue.bytes += queued.bytes();
+            queue.messages.push_back(queued);
         }
         drop(queues);
+        self.filled.notify_one();
+    }
+
+    /// Has `reply` wait for the last message of each peer that responds.
+    pub(super) fn await_arrival(&self, mut reply: PendingPublishReply) -> PendingPublishReply {
+        for queue in self.queues.lock().values_mut() {
+            let is_late = queue.unanswered.as_ref().is_some_and(|it| COUNT_TIMEOUT <= it.sent_at.elapsed());
+            match queue.messages.back_mut() {
+                Some(last) if queue.is_connected && !is_late => {
+                    let (sender, receiver) = oneshot::channel();
+                    last.waiting.push(sender);
+                    reply.remote.push(receiver);
+                }
+                last => reply.is_peer_behind |= last.is_some() || queue.lost_at.is_some(),
+            }
+        }
+        reply
+    }
+
+    /// Whether each peer has the messages up to this time, or knows that it has lost them.
+    pub(super) fn has_delivered_all_as_of(&self, time: Instant) -> bool {
+        let is_done = |it: &RelayQueue| it.lost_at.is_none() && it.messages.iter().all(|it| time < it.published_at);
+        self.queues.lock().values().all(is_done)
+    }
+
+    /// Has the peers drop the subscribers that they had at `lost_at`.
+    pub(super) fn report_loss(&self, lost_at: Instant, peers: &[PeerHandle]) {
+        let mut queues = self.queues.lock();
+        for peer in peers {
+            let queue = queues.entry(peer.node_id()).or_default();
+            queue.lost_at = queue.lost_at.max(Some(lost_at));
+        }
         self.filled.notify_one();
     }
 
@@ -318,12 +367,22 @@ impl PubSubBroker {
         let mut expected = self.relay.expected.lock();
         let expected = expected.entry(from).or_insert((boot, number));
         while !body.is_empty() {
-            let (published_at, (to, channel, payload)) = (time_of(body.read()?), decode_message(&mut body)?);
+            let (age_ms, place, has_message): (_, Option<MessagePlace>, bool) = body.read()?;
+            let (published_at, message) =
+                (time_of(age_ms), has_message.then(|| decode_message(&mut body)).transpose()?);
+            let message = message.as_ref().map(|(to, channel, payload)| (*to, &channel[..], &payload[..]));
             let is_new = *expected <= (boot, number);
             number = number.saturating_add(1);
             *expected = (*expected).max((boot, number));
             let was_there = |it: &NumberedSubscription| is_new && Some(it.backlog.created_at) <= published_at;
-            counts.push(self.deliver_to_some(to, &channel, &payload, was_there));
+            counts.push(match (place, message) {
+                (None, Some((to, channel, payload))) => self.deliver_to_some(to, channel, payload, was_there),
+                (Some(place), _) => {
+                    self.deliver_logged(place, message, published_at);
+                    0
+                }
+                (None, None) => return Err(DecodeError::invalid("an item without a message or a place")),
+            });
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all, join3};
+use futures_util::future::{BoxFuture, join_all, join4};
 use parking_lot::Mutex;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, ShardId};
@@ -71,7 +71,7 @@ impl InvalidationFeed {
                     self.feed.follow_all(shards, |shard, start| self.follow(shard, start, &report)).await;
                 }
             };
-            join3(following, self.keep_confirming(), self.report_silence(&report)).await;
+            join4(following, self.keep_confirming(), self.report_silence(&report), self.report_cordons(&report)).await;
         })
     }
 
@@ -133,6 +133,16 @@ impl InvalidationFeed {
                 report(InvalidatedKeys::All);
                 sleep(CONFIRM_INTERVAL).await;
             }
+        }
+    }
+
+    /// Reports that all keys may have changed when the cluster stops serving reads: they now change elsewhere.
+    async fn report_cordons(&self, report: &impl Fn(InvalidatedKeys)) {
+        let mut tables = self.feed.ctx.watch_routing_table();
+        while tables.wait_for(|it| it.cluster_map().admit_read(false).is_ok()).await.is_ok()
+            && tables.wait_for(|it| it.cluster_map().admit_read(false).is_err()).await.is_ok()
+        {
+            report(InvalidatedKeys::All);
         }
     }
 

@@ -54,7 +54,7 @@ pub struct BlockingCall {
     deadline: Option<Instant>,
     /// Whether the call's keys were seen empty since it arrived, which makes nil a correct reply.
     saw_nothing: bool,
-    /// Whether the call is a pop, and began while the cluster took writes.
+    /// Whether the call began while the cluster took writes.
     ends_if_closed: bool,
     execution_time: Duration,
 }
@@ -73,8 +73,7 @@ pub enum WakeReason {
 impl BlockingCall {
     /// Prepares a call, with what [`RedisCall::blocking_spec`] has returned for it.
     pub fn new(queues: Arc<BlockedClientQueues>, node: Node, call: RedisCall, wait: BlockingSpec) -> Self {
-        let ends_if_closed =
-            call.is_write() && !node.inner.ctx.with_cluster_map(ClusterMap::restore_cordon).is_following();
+        let ends_if_closed = !node.inner.ctx.with_cluster_map(ClusterMap::restore_cordon).is_following();
         Self {
             queues,
             node,

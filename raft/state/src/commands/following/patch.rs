@@ -14,6 +14,7 @@ use crate::entry::call::RedisCall;
 use crate::failure::Failure;
 use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::StoredKeyValue;
+use crate::rules::Rule;
 use crate::values::collection::{Collection, KeyContent, StoredType};
 use crate::values::edit::ItemEdit;
 
@@ -66,7 +67,11 @@ impl KeyPatch {
     pub(super) fn apply(self, key: &Key, edit: &mut KeyspaceWriteView<'_>) -> Result<(), Failure> {
         edit.set_event_name("RESTORE");
         match self.change {
-            ContentChange::Value(value) => edit.restore(|edit| edit.put_new_string(key, &value, self.deadline)),
+            ContentChange::Value(value) => {
+                let metadata = value.metadata();
+                let metadata = if edit.follows(Rule::MemcachedItemsAreMarked) { metadata.restored() } else { metadata };
+                edit.restore(|edit| edit.put_new_string(key, &value.with_metadata(metadata), self.deadline));
+            }
             ContentChange::Items { form, is_new, edits } => {
                 // The patch before may have removed the last item, and the key with it.
                 let before = match edit.get(key).filter(|_| !is_new) {
@@ -91,7 +96,10 @@ pub fn may_take_several_patches(stored: &StoredKeyValue) -> bool {
 /// Returns the calls that store a key whole.
 pub fn calls_that_store(key: &Key, content: &KeyContent, deadline: Option<LogTime>, emit: &mut impl FnMut(RedisCall)) {
     match content {
-        KeyContent::Value(value) => emit(RedisCall::patch(key, deadline, ContentChange::Value(value.clone()))),
+        KeyContent::Value(value) => {
+            let value = value.clone().with_metadata(value.metadata().for_backup());
+            emit(RedisCall::patch(key, deadline, ContentChange::Value(value)));
+        }
         KeyContent::Collection(collection) => {
             let mut patches = PatchWriter::new(key, collection, deadline, true);
             collection.edits_from_empty().for_each(|edit| patches.add(edit, emit));

@@ -10,10 +10,10 @@ use crate::permissions::AclCategory;
 
 /// Deletes a shard's keys by prefix. With `ALL`, more keys than `count` go in one step, without events. Without it, as
 /// in the entries of 0.2, the call is repeated until none is left. `SLOTS` is `ALL` for the keys of an encoded
-/// [`SlotSet`], and visits every key with the prefix.
+/// [`SlotSet`], and visits every key with the prefix. So does `ITEMS`, which spares all but memcached's items.
 pub const DELPREFIX: CommandSpec = CommandSpec {
     name: "DELPREFIX",
-    synopsis: "prefix count [ALL|SLOTS slots]",
+    synopsis: "prefix count [ALL|SLOTS slots] [ITEMS]",
     summary: "Deletes a shard's keys by prefix. Returns the count and whether more may remain.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
@@ -31,11 +31,16 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
             }
             Some(_) => return Err(SYNTAX_ERROR),
         };
+        let only_items = match args.next_word_uppercased().as_deref() {
+            None => false,
+            Some("ITEMS") => true,
+            Some(_) => return Err(SYNTAX_ERROR),
+        };
         args.write(|edit| {
             // It declares no keys, so it could not be undone for the size of its reply.
             edit.reply_budget().check(RedisReply::List(vec![RedisReply::Integer(0); 2]))?;
-            if let Some(slots) = slots {
-                let deleted = edit.remove_prefix_in_slots(db, &prefix, &slots, count);
+            if let Some(slots) = slots.or_else(|| only_items.then(SlotSet::all)) {
+                let deleted = edit.remove_prefix_in_slots((db, &prefix), &slots, only_items, count);
                 return Ok(RedisReply::List(vec![RedisReply::from_count(deleted), RedisReply::Integer(0)]));
             }
             let (keys, more) = edit.keys_with_prefix(db, &prefix, count, limits::SCAN_VISITS_MAX);
@@ -52,7 +57,7 @@ pub const DELPREFIX: CommandSpec = CommandSpec {
 impl RedisCall {
     /// Returns the slots to which a deletion by prefix is limited, if the call is one and names any.
     pub fn deleted_slots(&self) -> Option<SlotSet> {
-        let [_, _, option, slots] = &self.args[..] else { return None };
+        let [_, _, option, slots, ..] = &self.args[..] else { return None };
         let is_limited = self.name() == DELPREFIX.name && option.eq_ignore_ascii_case(b"SLOTS");
         is_limited.then(|| SlotSet::from_bytes(slots.clone()).ok()).flatten().filter(|slots| !slots.is_empty())
     }

@@ -53,7 +53,8 @@ fn unrevised_state(view: &KeyspaceReadView<'_>, key: &Key) -> u64 {
     let Some(stored) = stored.filter(|_| view.follows(Rule::UnrevisedChangesAreSeen)) else { return 0 };
     let hash = HashReadView::find(view, key).ok().flatten();
     let expired_fields = hash.map_or(0, |hash| (hash.stored_fields().len() - hash.live_count()) as u64);
-    let ValueMetadata { flags, is_stale, is_claimed } = stored.as_string().map(|it| it.metadata()).unwrap_or_default();
+    let ValueMetadata { flags, is_stale, is_claimed, .. } =
+        stored.as_string().map(|it| it.metadata()).unwrap_or_default();
     let deadline = stored.deadline().map_or(u64::MAX, |it| it.0);
     let parts = [expired_fields, deadline, flags.into(), is_stale.into(), is_claimed.into()];
     xxh3_64(parts.map(u64::to_le_bytes).as_flattened())

@@ -1,9 +1,11 @@
 //! A key's encoding and memory usage.
 
+use steadfast_codec::Feature;
+
 use crate::commands::args::{SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::CommandCost;
 use crate::commands::set::order::INTSET_MEMBERS_MAX;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, OPERATIONS};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::{LookupMode, RedisCall, RedisReply};
 use crate::keyspace::lookups::LookupKind;
 use crate::keyspace::stored::StoredKeyValue;
@@ -24,13 +26,14 @@ const PACKED_ITEM_OVERHEAD_BYTES: usize = 2;
 
 pub(crate) const OBJECT: CommandSpec = CommandSpec {
     name: "OBJECT",
-    synopsis: "ENCODING|IDLETIME|REFCOUNT key",
-    summary: "Returns the encoding Redis would use, such as int or listpack, or for how many seconds at least a key has been idle.",
+    synopsis: "ENCODING|IDLETIME|REFCOUNT|SESSION key",
+    summary: "Returns the encoding Redis would use, such as int or listpack, for how many seconds at least a key has been idle, or the session of an ephemeral key.",
     category: AclCategory::Keyspace,
     keys: KeySpec::SECOND,
     cost: CommandCost::KEYS.timed_reply(),
     handler: CommandHandler::Read(|args| {
-        let what = args.next_subcommand(&["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"].map(|it| (it, "key")))?;
+        let what =
+            args.next_subcommand(&["ENCODING", "REFCOUNT", "IDLETIME", "SESSION", "FREQ"].map(|it| (it, "key")))?;
         let key = args.next_key()?;
         match what {
             "ENCODING" => {}
@@ -40,6 +43,13 @@ pub(crate) const OBJECT: CommandSpec = CommandSpec {
             "IDLETIME" => {
                 // The state knows nothing of reads. A node that runs the call as a read puts in what all have seen.
                 return args.read(|view| Ok(view.get(&key).map_or(RedisReply::Nil, |_| RedisReply::Integer(0))));
+            }
+            "SESSION" => {
+                args.require(Feature::SessionsOfKeys);
+                return args.read(|view| {
+                    let owner = view.get(&key).and_then(StoredKeyValue::owner);
+                    Ok(owner.map_or(RedisReply::Nil, |session| RedisReply::Integer(session.0.cast_signed())))
+                });
             }
             _freq => return Err("reads are not kept count of".into()),
         }
@@ -84,7 +94,7 @@ impl RedisCall {
     /// Returns what the keys that the call reads count as, by the rules of Redis. `None`: they count as nothing.
     pub(crate) fn lookup_kind(&self) -> Option<LookupKind> {
         match self.name() {
-            _ if OPERATIONS.len() < usize::from(self.operation) || self.lookup_mode == LookupMode::Probe => None,
+            _ if self.is_unnamed() || self.lookup_mode == LookupMode::Probe => None,
             "MEMORY" | "KEYVERSION" | "XUNREAD" | "XHASCONSUMER" => None,
             "OBJECT" | "TYPE" | "EXISTS" | "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME" => {
                 Some(LookupKind::Inspection)

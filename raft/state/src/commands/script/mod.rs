@@ -19,9 +19,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::SlotSet;
 use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
 use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Slot};
+use steadfast_codec::{Feature, SlotSet};
 
 use super::args::{RedisArgParser, parse_db, parse_integer};
 use super::cost::CommandCost;
@@ -68,11 +68,11 @@ const SEVERAL_SHARDS: Failure = Failure::from_static(
 const READ_ONLY: &str = "Write commands are not allowed from read-only scripts.";
 const WRONG_ARITY: &str = "Wrong number of args calling Redis command from script";
 
-/// What a transaction sends for `KEYS`, `FLUSHDB` and the like. It runs as a script's call does, with the same checks.
+/// What a transaction sends for `KEYS`, `FLUSHDB`, `PUBLISH` and the like. It runs as a script's call does, with the same checks.
 pub const KEYSPACE: CommandSpec = CommandSpec {
     name: "KEYSPACE",
     synopsis: "command [arg ...]",
-    summary: "Runs a command about all keys, as a transaction does.",
+    summary: "Runs a command that names no key, as a transaction does.",
     category: AclCategory::Keyspace,
     keys: KeySpec::NONE,
     cost: CommandCost::KEYS,
@@ -80,6 +80,10 @@ pub const KEYSPACE: CommandSpec = CommandSpec {
         let (name, mut rest) = (args.next_bytes()?.clone(), Vec::new());
         while 0 < args.remaining() {
             rest.push(args.next_bytes()?.clone());
+        }
+        if name.eq_ignore_ascii_case(b"PUBLISH") || name.eq_ignore_ascii_case(b"SPUBLISH") {
+            args.require(Feature::LoggedMessages);
+            return Ok(Box::new(move |stage| stage.validate_and_execute(&name, rest)));
         }
         Ok(Box::new(move |stage| {
             let command = KeyspaceCommand::by_name(&name).ok_or(NOT_ALLOWED)?;

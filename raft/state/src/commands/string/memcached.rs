@@ -15,7 +15,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, Revision, Value, ValueMetadata};
 use steadfast_codec::{ByteSource, Encode, limits};
 
-use super::{put_keeping_flags, write_at};
+use super::write_at;
 use crate::commands::args::{ExpiryTime, NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
 use crate::commands::key::lease::{revoke_lease_for_missed_update, revoke_lease_if_past};
@@ -276,8 +276,16 @@ fn touch(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Resu
     Ok(ItemOutcome::Found(item))
 }
 
+/// Returns the metadata of a string that a command stores. A change of an existing key leaves it whose it was, so that
+/// no edit of another client's string hands that to `flush_all`.
+fn metadata_for(edit: &KeyspaceWriteView<'_>, key: &Key, flags: u32, is_change: bool) -> ValueMetadata {
+    let is_own = |stored| edit.read_view().stored_keyspace().unmarked_strings.is_item(stored);
+    let is_item = edit.follows(Rule::MemcachedItemsAreMarked) && edit.get(key).filter(|_| is_change).is_none_or(is_own);
+    ValueMetadata { flags, is_item: is_item && flags == 0, ..ValueMetadata::default() }
+}
+
 fn store(edit: &mut KeyspaceWriteView<'_>, key: &Key, value: Value, options: &Options) -> ItemOutcome {
-    let mut metadata = ValueMetadata { flags: options.flags, ..ValueMetadata::default() };
+    let mut metadata = metadata_for(edit, key, options.flags, options.cas.is_some());
     let mut deadline = options.deadline(edit.now(), edit.default_deadline(key));
     if options.must_exist.is_some_and(|wanted| wanted != edit.get(key).is_some()) {
         revoke_lease_for_missed_update(edit, key);
@@ -315,9 +323,10 @@ fn append(edit: &mut KeyspaceWriteView<'_>, key: &Key, more: Value, options: &Op
     if edit.value_bytes_max() < old.len() + more.len() {
         return Ok(ItemOutcome::NotStored);
     }
-    if options.prepends {
-        let value = Value::try_from(Bytes::from([more, old].concat()))?;
-        put_keeping_flags(edit.set_event_name("APPEND"), key, value, deadline);
+    let metadata = metadata_for(edit, key, string.metadata().flags, true);
+    if options.prepends || metadata.is_item != string.metadata().is_item {
+        let value = Value::try_from(Bytes::from(if options.prepends { [more, old] } else { [old, more] }.concat()))?;
+        edit.set_event_name("APPEND").put_and_report_if_existed(key, &value.with_metadata(metadata), deadline);
     } else {
         let end = old.len();
         write_at(edit.set_event_name("APPEND"), key, end, more)?;
@@ -331,7 +340,7 @@ fn delete(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> Res
         return Ok(ItemOutcome::Exists);
     }
     if let Some(string) = stored.as_string().filter(|_| options.marks_stale) {
-        let metadata = ValueMetadata { is_stale: true, ..string.metadata().after_change() };
+        let metadata = ValueMetadata { is_stale: true, ..metadata_for(edit, key, string.metadata().flags, true) };
         let (value, deadline) =
             (string.value().with_metadata(metadata), options.deadline(edit.now(), string.deadline()));
         edit.set_event_name("SET").put_and_report_if_existed(key, &value, deadline);
@@ -357,7 +366,7 @@ fn increment(edit: &mut KeyspaceWriteView<'_>, key: &Key, options: &Options) -> 
             (count(number, options.delta), string.metadata().flags, deadline)
         }
     };
-    let (text, metadata) = (Bytes::from(sum.to_string()), ValueMetadata { flags, ..ValueMetadata::default() });
+    let (text, metadata) = (Bytes::from(sum.to_string()), metadata_for(edit, key, flags, true));
     let (value, deadline) =
         (Value::try_from(text.clone())?.with_metadata(metadata), edit.deadline_or_default(key, deadline));
     edit.set_event_name("INCRBY").put_and_report_if_existed(key, &value, deadline);

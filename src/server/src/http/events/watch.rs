@@ -24,6 +24,7 @@ pub(super) const KNOWN_PARAMETERS: [QueryParam; 5] =
 
 struct WatchEventProducer {
     watch: PrefixWatch,
+    node: Node,
     framing: EventFraming,
 }
 
@@ -42,7 +43,7 @@ pub(in crate::http) async fn handle_watch(
     let stream = AdmittedEventStream::admit(&head.headers, &caller.draining)?;
     let watch = app.node.events().watch(db, prefix, after.as_deref(), deadline).await;
     let watch = watch.map_err(|error| watch_error_to_problem(error, &app.node))?;
-    let watcher = WatchEventProducer { watch, framing: stream.framing };
+    let watcher = WatchEventProducer { watch, node: app.node.clone(), framing: stream.framing };
     Ok(stream.respond(watcher.render(None), watcher))
 }
 
@@ -105,6 +106,8 @@ impl WatchEventProducer {
 impl HttpEventStreamProducer for WatchEventProducer {
     async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
         self.watch.authorize().map_err(|denied| denied.to_string())?;
+        // The keys now change in another cluster.
+        self.node.check_reads_served(false).map_err(|refusal| refusal.to_string())?;
         let first = self.watch.next_item().await.map_err(|stalled| stalled.to_string())?;
         let mut chunk = self.render(first);
         while chunk.len() < limits::EVENT_CHUNK_BYTES

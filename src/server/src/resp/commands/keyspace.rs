@@ -6,7 +6,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{Database, Slot};
 use steadfast_codec::{SlotSet, limits};
 use steadfast_service::Node;
-use steadfast_service::keys::all_keys::DeletePrefixError;
+use steadfast_service::keys::all_keys::{DeletePrefixError, PrefixDeletion};
 use steadfast_service::keys::cursors::ScanCursorError;
 use steadfast_service::keys::sequences::ListedSequentialKeys;
 use steadfast_state::commands::glob::{glob_matches, literal_prefix};
@@ -43,7 +43,7 @@ pub(super) async fn flush(db: Option<Database>, it: ConnectionCommandContext<'_>
     check_flush_args(it.args)?;
     let port = &it.session.port;
     port.sync_groups().await?;
-    if flush_keys(port, db).await? == 0 {
+    if flush_keys(port, PrefixDeletion::new(db, Bytes::new())).await? == 0 {
         let db = db.map(Database::number);
         port.tracking.report_empty_flush(db);
         let question = ClientQuestion::EmptyFlush { db };
@@ -72,9 +72,9 @@ async fn begin_long_write(port: &RedisPortState) -> Result<Instant, Failure> {
 }
 
 /// Empties one database, or else all, and returns how many keys it has deleted. It does not check permissions.
-pub(crate) async fn flush_keys(port: &RedisPortState, db: Option<Database>) -> Result<u64, Failure> {
+pub(crate) async fn flush_keys(port: &RedisPortState, deletion: PrefixDeletion) -> Result<u64, Failure> {
     let deadline = begin_long_write(port).await?;
-    port.node.keys().delete_prefix(db, &Bytes::new(), deadline).await.map_err(|error| match error {
+    port.node.keys().delete_prefix(deletion, deadline).await.map_err(|error| match error {
         DeletePrefixError::NotApplied(error) => request_error_reply(&error),
         DeletePrefixError::Interrupted(error) => {
             Failure::new(FailureKind::OutcomeUnknown, format!("{error}; the same command deletes the rest"))

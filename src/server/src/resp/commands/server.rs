@@ -114,6 +114,11 @@ pub(super) async fn cluster_command(it: ConnectionCommandContext<'_>) -> RespHan
             }
         },
         (b"KEYSLOT", [key]) => RedisReply::Integer(Slot::for_key_bytes(key).number().into()),
+        (b"COUNTKEYSINSLOT" | b"GETKEYSINSLOT", _)
+            if let Err(why) = node.check_reads_served(it.session.allows_stale_reads) =>
+        {
+            return Err(why.into());
+        }
         (b"COUNTKEYSINSLOT", [slot]) => keyspace::count_in_slot(node, it.session.db, parse_slot(slot)?).await?,
         (b"GETKEYSINSLOT", [slot, count]) => {
             let count = str::from_utf8(count).ok().and_then(|it| it.parse().ok());

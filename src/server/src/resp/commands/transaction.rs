@@ -12,8 +12,9 @@ use crate::resp::command::ConnectionCommandHandler::Subscription;
 use crate::resp::command::{
     ConnectionCommandContext, ConnectionCommandFlag, ConnectionCommandTable, RespHandlerResult, has_effects,
 };
-use crate::resp::publish::{PendingPublish, is_publish};
+use crate::resp::publish::PendingPublish;
 use crate::resp::reply::{report_reply, request_error_reply};
+use crate::resp::transaction::is_publish;
 
 const SENT_BEFORE: Failure = Failure::from_static(
     FailureKind::OutcomeUnknown,
@@ -26,7 +27,8 @@ pub(super) async fn watch(
     if session.transaction.is_open() {
         return Err("WATCH inside MULTI is not allowed".into());
     }
-    session.transaction.watch(&session.port, session.db, args).await.map(|()| RedisReply::Done)
+    let deadline = Instant::now() + session.port.timeout_for(&session.client);
+    session.transaction.watch(&session.port, (session.db, args), deadline).await.map(|()| RedisReply::Done)
 }
 
 pub(super) fn unwatch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
@@ -38,6 +40,13 @@ pub(super) fn unwatch(it: ConnectionCommandContext<'_>) -> RespHandlerResult {
 pub(super) async fn handle_exec(
     ConnectionCommandContext { session, table, .. }: ConnectionCommandContext<'_>,
 ) -> RespHandlerResult {
+    // The cluster may have been closed since the commands were queued.
+    if session.transaction.queued().is_some_and(|(calls, _)| !calls.is_empty())
+        && let Err(refusal) = session.port.node.check_reads_served(session.allows_stale_reads)
+    {
+        return session.transaction.discard().and(Err(refusal.into()));
+    }
+    session.transaction.turn_messages_into_calls(&session.port.node);
     let audit = Arc::clone(&session.port.authenticator.audit);
     let actor = session.login.actor.clone();
     let audited = session.transaction.take_audited().into_iter();
@@ -51,7 +60,7 @@ pub(super) async fn handle_exec(
     let crosses_shards = session.transaction.crosses_shards(port);
     let node = session.node_for_calls().clone();
     let keyed = session.transaction.with_idempotency_key(&node);
-    let executed = session.transaction.exec(port, &node).await;
+    let executed = session.transaction.exec(port, &node, port.timeout_for(&session.client)).await;
     if crosses_shards {
         port.slow_commands().record_cross_shard_exec(&session.client, port.node.wall_ms(), started.elapsed());
     }

@@ -77,6 +77,28 @@ fn a_standby_serves_only_the_reads_of_clients_that_accept_stale_data() {
 }
 
 #[test]
+fn closing_a_cluster_ends_its_waiting_reads_and_empties_its_clients_caches() {
+    with_nodes(3, 1, async |nodes| {
+        let [mut waiting, mut caching, mut queued] = [(); 3].map(|()| RespTestClient::connect(&nodes.ports[1]));
+        waiting.send("XREAD BLOCK 0 STREAMS events $\r\n").await;
+        caching.run_inline("HELLO 3\r\nCLIENT TRACKING ON\r\nGET session").await;
+        queued.send("MULTI\r\nGET session\r\n").await;
+        sleep(Duration::from_secs(1)).await;
+        nodes.ports[0].node.admin().follow(FollowRequest::Begin, Instant::now() + PATIENCE).await.unwrap();
+        assert_eq!(caching.read_until("_").await, ">2 $10 invalidate _");
+        assert!(waiting.run_inline("PING").await.starts_with("-READONLY"));
+        assert!(queued.run_inline("EXEC").await.starts_with("+OK +QUEUED -READONLY"));
+        assert!(nodes.ask_cluster_port(1, "CLUSTER GETKEYSINSLOT 1 1").await.starts_with("-READONLY"));
+
+        // A node that has yet to hear of it gets the refusal from the shard.
+        let mut calls =
+            vec![nodes.ports[1].node.commands().parse_call(Default::default(), b"GET", vec!["a".into()]).unwrap()];
+        let level = steadfast_raft::node::api::ReadConsistency::Linearizable;
+        nodes.ports[1].node.keys().run_calls(&mut calls, level, Instant::now() + PATIENCE).await.unwrap_err();
+    });
+}
+
+#[test]
 fn no_reader_sees_half_of_a_transaction() {
     for shards in [1, 3] {
         with_nodes(3, shards, async |nodes| {

@@ -97,6 +97,8 @@ struct ImportParams {
     first_line: u64,
     /// Whether existing keys are left unchanged.
     if_absent: bool,
+    /// Whether a key without a TTL gets none from its namespace.
+    keeps_expiry: bool,
     /// What a client has said that divides a collection among its requests.
     part: Option<ImportPart>,
     /// Timeout for a stalled body, and for each window.
@@ -223,7 +225,8 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
         return Err(ErrorCode::NotNdjson.with_hint(detail, EXAMPLE));
     }
     list::require_proxy_route_mode(headers)?;
-    let known = [QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Timeout];
+    let known =
+        [QueryParam::Db, QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::KeepExpiry, QueryParam::Timeout];
     let query = QueryParams::parse(uri, &known)?;
     let timeout = query.timeout(limits::TIMEOUT_MAX)?;
     let if_absent = query.parse_bool_param(QueryParam::IfAbsent)?;
@@ -243,7 +246,8 @@ fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, 
         value.to_str().ok().and_then(ImportPart::parse).ok_or_else(refusal)
     });
     let (db, part) = (query.db()?.unwrap_or_default(), part.transpose()?);
-    Ok(ImportParams { db, first_line, if_absent, part, timeout })
+    let keeps_expiry = query.parse_bool_param(QueryParam::KeepExpiry)?;
+    Ok(ImportParams { db, first_line, if_absent, keeps_expiry, part, timeout })
 }
 
 /// More lines than any file has, as the OpenAPI document states; sums with it cannot overflow.
@@ -363,7 +367,10 @@ impl<'a> ImportJob<'a> {
         match line {
             ImportLine::Manifest(manifest) if first => match manifest.unreadable() {
                 Some(why) => Err(ErrorCode::BadManifest.with_detail(why)),
-                None => Ok(ImportAction::Nothing),
+                None => {
+                    self.params.keeps_expiry |= !manifest.cluster.is_empty();
+                    Ok(ImportAction::Nothing)
+                }
             },
             ImportLine::Manifest(_) => Err(bad_line_error("a manifest is allowed only on the first line".to_owned())),
             ImportLine::End(End { keys }) => {
@@ -409,6 +416,7 @@ impl<'a> ImportJob<'a> {
         ImportWriter {
             node: self.node,
             if_absent: self.params.if_absent,
+            keeps_expiry: self.params.keeps_expiry,
             staging_id: self.staging_id,
             since: None,
             deadline,

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use steadfast_backup::lines::import::{AlreadyExpired, ImportContent, ImportExpiry, ImportRecord};
 use steadfast_backup::lines::items::{COMMAND_ARGS_MAX, COMMAND_BYTES_MAX, ImportItems, call_on};
 use steadfast_client::api::problem::{Outcome, Problem};
-use steadfast_codec::types::{Key, LogTime, Revision, TtlMs, Value};
+use steadfast_codec::Feature;
+use steadfast_codec::types::{Key, LogTime, Revision, TtlMs, Value, ValueMetadata};
 use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal, ShardResponse};
 use steadfast_service::Node;
 use steadfast_state::commands::following::staging::{STAGING_TTL, staging_key};
@@ -42,6 +43,8 @@ pub(super) struct ImportWriter<'a> {
     pub(super) node: &'a Node,
     /// Whether existing keys are left unchanged.
     pub(super) if_absent: bool,
+    /// Whether a key without a TTL gets none from its namespace.
+    pub(super) keeps_expiry: bool,
     /// Keeps this import's staging keys apart from others.
     pub(super) staging_id: u16,
     /// The revisions before the lines were first sent, if they have been.
@@ -91,6 +94,7 @@ impl ImportWriter<'_> {
     pub(super) async fn store_strings(self, records: &[&ImportRecord]) -> Option<Vec<StoreResult>> {
         let now_ms = self.node.wall_ms();
         let (mut puts, mut calls) = (Vec::new(), Vec::new());
+        let is_lasting = records.iter().any(|it| self.must_persist(it));
         for ImportRecord { key, content, expiry } in records {
             let ImportContent::Value(value) = content else { return None };
             let value = self.value_in_log_time(key, value);
@@ -98,8 +102,9 @@ impl ImportWriter<'_> {
                 (_, Err(AlreadyExpired)) => {}
                 // A put takes a TTL, which would move the deadline by the time that the write takes.
                 (ImportExpiry::At(due_ms), Ok(_)) => {
-                    calls.extend(set_until(key, &value, self.log_time_of(key, *due_ms)))
+                    calls.extend(set_until(key, &value, Some(self.log_time_of(key, *due_ms))))
                 }
+                (ImportExpiry::Never, _) if is_lasting => calls.extend(set_until(key, &value, None)),
                 (_, Ok(ttl)) => puts.push(KeyCommand::Put { key: key.clone(), value, ttl }),
             }
         }
@@ -132,14 +137,35 @@ impl ImportWriter<'_> {
             ImportContent::Items(items) => return self.store_collection(record, items, part).await,
         };
         let Ok(ttl) = expiry.remaining_ttl(self.node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
-        let put = KeyCommand::Put { key: key.clone(), value, ttl };
-        let request = WriteRequest::single(put, self.if_absent.then_some(Predicate::Absent));
-        let is_kept = matches!(self.replace_key(key, request).await?.body, WriteResult::ConditionFailed { .. });
-        Ok(if is_kept { ImportLineOutcome::Kept } else { ImportLineOutcome::Stored })
+        let must_persist = self.must_persist(record);
+        let request = if must_persist {
+            batch(key, self.if_absent.then_some(Revision(0)), set_until(key, &value, None))
+        } else {
+            let put = KeyCommand::Put { key: key.clone(), value, ttl };
+            WriteRequest::single(put, self.if_absent.then_some(Predicate::Absent))
+        };
+        let result = self.replace_key(key, request).await?.body;
+        if !must_persist && matches!(result, WriteResult::Executed { .. }) {
+            return Ok(ImportLineOutcome::Stored);
+        }
+        let Some(replies) = replies_of(result, false)? else { return Ok(ImportLineOutcome::Kept) };
+        replies
+            .iter()
+            .find_map(RedisReply::failure)
+            .map_or(Ok(ImportLineOutcome::Stored), |why| Err(items_refused(why, false)))
     }
 
+    /// Whether a key has no TTL, and its namespace's default must be taken off it.
+    fn must_persist(self, ImportRecord { key, expiry, .. }: &ImportRecord) -> bool {
+        self.keeps_expiry && *expiry == ImportExpiry::Never && self.node.keys().has_default_ttl(key)
+    }
+
+    /// Returns a value as the cluster stores it.
     fn value_in_log_time(self, key: &Key, value: &Value) -> Value {
-        bucket::on_clock(value, || self.node.keys().log_time_lead_ms(key.as_bytes()))
+        let is_item = value.metadata().is_item && self.node.cluster_has(Feature::MemcachedItems);
+        let value = bucket::on_clock(value, || self.node.keys().log_time_lead_ms(key.as_bytes()));
+        let metadata = ValueMetadata { is_item, ..value.metadata() };
+        value.with_metadata(metadata)
     }
 
     async fn store_collection(self, record: &ImportRecord, items: &[ImportItems], part: CollectionPart) -> StoreResult {
@@ -246,6 +272,7 @@ impl ImportWriter<'_> {
             }
             // Set each time: if the key expires midway, the rest must not live forever.
             calls.extend(ttl.map(|ttl| self.expiry_call(record, ttl)));
+            calls.extend(self.must_persist(record).then(|| call_on(key, "PERSIST", [])));
             let request = batch(named, (self.if_absent && !in_part).then_some(Revision(0)), calls);
             let done = if is_in_place && !in_part {
                 self.replace_key(key, request).await
@@ -365,16 +392,19 @@ impl ImportWriter<'_> {
     }
 }
 
-/// Returns the calls that store a string until a log time.
-fn set_until(key: &Key, value: &Value, deadline: Bytes) -> Vec<RedisCall> {
+/// Returns the calls that store a string until a log time, or else for ever.
+fn set_until(key: &Key, value: &Value, deadline: Option<Bytes>) -> Vec<RedisCall> {
     let (metadata, bytes) = (value.metadata(), value.clone().into_bytes());
-    if metadata.is_default() {
-        return vec![call_on(key, "SET", [bytes, "PXAT".into(), deadline])];
-    }
-    let mut calls = vec![call_on(key, "MC.SET", [bytes, "FLAGS".into(), metadata.flags.to_string().into()])];
-    calls.extend(metadata.is_stale.then(|| call_on(key, "MC.DEL", ["STALE".into()])));
-    calls.push(call_on(key, "PEXPIREAT", [deadline]));
-    calls
+    let store = match &deadline {
+        Some(deadline) if metadata.is_default() => {
+            return vec![call_on(key, "SET", [bytes, "PXAT".into(), deadline.clone()])];
+        }
+        None if metadata.is_default() => call_on(key, "SET", [bytes]),
+        Some(_) | None => call_on(key, "MC.SET", [bytes, "FLAGS".into(), metadata.flags.to_string().into()]),
+    };
+    let expire = deadline.map_or_else(|| call_on(key, "PERSIST", []), |deadline| call_on(key, "PEXPIREAT", [deadline]));
+    let mark_stale = metadata.is_stale.then(|| call_on(key, "MC.DEL", ["STALE".into()]));
+    [store].into_iter().chain(mark_stale).chain([expire]).collect()
 }
 
 /// Returns a batch that runs only while `key` has this revision, if one is given. 0 stands for a missing key.

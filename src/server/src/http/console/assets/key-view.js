@@ -2,7 +2,7 @@
 
 import { COLLECTIONS, GROUP_COLUMNS } from "./collections.js";
 import { h, identified } from "./dom.js";
-import { isEphemeral } from "./ephemeral.js";
+import { findSession } from "./ephemeral.js";
 import { showBytes } from "./escapes.js";
 import { Feed } from "./feed.js";
 import { count, NONE, size, timeLeft } from "./format.js";
@@ -23,7 +23,7 @@ async function load(key, at, previous) {
   const found = await key.read();
   const collection = COLLECTIONS[found.type];
   // A key can be readable when a listing is not, which needs all shards and another permission.
-  found.isEphemeral = found.type !== "none" && (await isEphemeral(key).catch(() => null));
+  found.isEphemeral = found.type !== "none" && (await findSession(key).then(Boolean, () => null));
   if (found.value?.startsWith("HYLL")) {
     // Any string may begin like a HyperLogLog.
     found.distinct = await key

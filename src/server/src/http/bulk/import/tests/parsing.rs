@@ -106,6 +106,7 @@ fn import_parameters_are_parsed_or_refused() {
         db: Database::ZERO,
         first_line: 7,
         if_absent: true,
+        keeps_expiry: false,
         part: None,
         timeout: Duration::from_secs(5),
     };
