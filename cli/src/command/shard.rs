@@ -10,7 +10,6 @@ use super::args::{parse_node_id, parse_shard_id};
 use super::change::AwaitedChangeFlags;
 use super::cluster::survey::survey_cluster;
 use super::error::CliError;
-use super::stderr::print_stderr;
 use crate::output::CliCommandResult;
 
 pub(super) const HELP: &str = "\
@@ -125,7 +124,13 @@ pub enum ShardSubcommand {
     },
     /// Snapshot a shard, and erase deleted values from the node's files
     #[command(long_about = SNAPSHOT_HELP)]
-    Snapshot(ShardIdCliArg),
+    Snapshot {
+        #[command(flatten)]
+        shard: ShardIdCliArg,
+        /// Take only this shard's snapshot, and erase nothing
+        #[arg(long)]
+        no_erase: bool,
+    },
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -154,15 +159,21 @@ impl ShardSubcommand {
             Self::TransferLeader { shard, to } => {
                 CliCommandResult::LeaderTransferred(client.transfer_leader(shard.id, to).await?)
             }
-            Self::Snapshot(shard) => {
+            Self::Snapshot { shard, no_erase } => {
                 let line = if quiet { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
                 let show = |progress: &str| line.set_message(progress.to_owned());
-                let mut taken = client.snapshot_and_erase(shard.id, show).await;
-                if taken.as_ref().is_err_and(|error| error.has_code(code::UNKNOWN_PARAMETER)) {
-                    print_stderr("warning: the node runs an earlier release, which erases nothing");
-                    taken = client.snapshot_with_progress(shard.id, show).await;
-                }
+                let taken = if no_erase {
+                    client.snapshot_with_progress(shard.id, show).await
+                } else {
+                    client.snapshot_and_erase(shard.id, show).await
+                };
                 line.finish_and_clear();
+                if taken.as_ref().is_err_and(|error| error.has_code(code::UNKNOWN_PARAMETER)) {
+                    return Err(CliError::Refused {
+                        what: "the node runs an earlier release, which cannot erase deleted values".to_owned(),
+                        advice: "upgrade it, or add --no-erase for the snapshot alone".to_owned(),
+                    });
+                }
                 CliCommandResult::Snapshotted(taken?)
             }
         })

@@ -225,3 +225,19 @@ fn a_message_that_exceeds_a_frame_reaches_other_nodes_in_order() {
         assert_eq!(receive_until(&mut listener, 2).await, [0, 1, 2]);
     });
 }
+
+#[test]
+fn subscribers_are_dropped_when_a_dead_node_is_replaced_but_not_a_live_one() {
+    for is_dead in [false, true] {
+        with_hosts(4, |mut hosts, _| async move {
+            hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+            let (_listener, mut dropped) = subscribe_until_dropped(&hosts[1]);
+            if is_dead {
+                hosts.remove(2).crash().await;
+                sleep(Duration::from_secs(3)).await;
+            }
+            hosts[0].run_change(&MembershipChangeRequest::Replace { node: NodeId(3), peer: host_address(3) }).await;
+            assert_eq!(timeout(PATIENCE, dropped.recv()).await.is_ok(), is_dead);
+        });
+    }
+}

@@ -1,10 +1,13 @@
-//! Keeps the data directory's [mark](steadfast_raft::node::directory::undelivered) of messages that a peer lacks.
+//! Tells subscribers of the messages that ended with a node: at its next start, by the data directory's
+//! [mark](steadfast_raft::node::directory::undelivered), or else at its removal.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use steadfast_codec::types::NodeId;
 use steadfast_raft::node::directory::DataDirectory;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -13,6 +16,8 @@ use super::PubSubBroker;
 const UPKEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a publisher waits for a disk that has stalled.
 const MARK_TIMEOUT: Duration = Duration::from_millis(500);
+/// How much earlier than this node a peer that is well may learn of its removal, and hang up.
+const FAREWELL_TIME_MAX: Duration = Duration::from_millis(1_200);
 
 #[derive(Debug)]
 pub(super) struct UndeliveredMark {
@@ -58,7 +63,8 @@ impl UndeliveredMark {
     }
 }
 
-/// Tells the peers if the last process has lost messages, and clears the mark whenever they have caught up.
+/// Tells the peers if the last process has lost messages, and clears the mark whenever they have caught up. Drops this
+/// node's subscribers when a peer is removed that could not say what it still owed them.
 pub(super) async fn run_mark_upkeep(channels: &PubSubBroker) {
     if channels.ctx.directory.has_lost_messages {
         let (lost_at, transport) = (Instant::now(), channels.ctx.transport());
@@ -67,8 +73,17 @@ pub(super) async fn run_mark_upkeep(channels: &PubSubBroker) {
         }
         channels.relay.report_loss(lost_at, &transport.peers());
     }
+    let mut unreachable = BTreeMap::new();
     loop {
         sleep(UPKEEP_INTERVAL).await;
+        let transport = channels.ctx.transport();
+        let is_lost =
+            |(node, since): (&NodeId, &Instant)| transport.peer(*node).is_none() && FAREWELL_TIME_MAX < since.elapsed();
+        if unreachable.iter().any(is_lost) {
+            channels.registry.drop_subscribers_as_of(Instant::now(), |_| true);
+        }
+        let since = |node| (node, unreachable.get(&node).copied().unwrap_or_else(Instant::now));
+        unreachable = transport.peers().iter().filter(|it| !it.is_connected()).map(|it| since(it.node_id())).collect();
         channels.undelivered.clear_if(|at| channels.relay.has_delivered_all_as_of(at)).await;
     }
 }
