@@ -1,5 +1,6 @@
 //! Messages between nodes.
 
+use steadfast_cluster::membership::changes::MembershipChangeRequest;
 use steadfast_codec::types::Database;
 
 use super::*;
