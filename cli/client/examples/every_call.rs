@@ -80,7 +80,7 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     let page = client.list(&listing, None).await?;
     println!("{} keys, and more: {}", page.items.len(), page.cursor.is_some());
     println!("{} of them are not ephemeral", client.list_lasting(&listing, None).await?.items.len());
-    let recent = Consistency::max_staleness(Duration::from_secs(5));
+    let recent = Consistency::Stale { max_staleness_ms: None, min_revision: None };
     println!("{} of them a moment ago", client.list_as(&listing, None, recent).await?.items.len());
     println!("{} of them after every/m", client.list_after(&listing, b"every/m").await?.items.len());
 

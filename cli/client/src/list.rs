@@ -25,7 +25,7 @@ impl Client {
         self.list_as(listing, cursor, Consistency::Linearizable).await
     }
 
-    /// Does the same with a consistency level.
+    /// Does the same with a consistency level. A node refuses bounds on a listing's staleness.
     pub async fn list_as(
         &self,
         listing: &Listing,

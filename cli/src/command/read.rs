@@ -80,7 +80,7 @@ enum ConsistencyLevelArg {
     Linearizable,
     /// The same, using the leader's lease; assumes bounded clock drift
     Lease,
-    /// May miss recent writes; --meta shows the maximum staleness
+    /// May miss recent writes; `get --meta` shows the maximum staleness
     Stale,
 }
 
@@ -182,13 +182,15 @@ pub struct ListKeysCliArgs {
     #[arg(long)]
     values: bool,
 
-    #[command(flatten)]
-    reading: ConsistencyFlags,
+    /// Consistency level
+    #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
+    consistency: ConsistencyLevelArg,
 }
 
 impl ListKeysCliArgs {
     pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliCommandResult, CliError> {
-        let (prefix, values, level) = (self.prefix.into_vec(), self.values, self.reading.to_consistency(None)?);
+        let level = ConsistencyFlags { consistency: self.consistency, max_staleness: None }.to_consistency(None)?;
+        let (prefix, values) = (self.prefix.into_vec(), self.values);
         let (style, is_table) = (TerminalStyle::for_stdout(globals.no_color), globals.output == OutputFormat::Table);
         let mut left = self.limit.or((is_table && style.is_terminal).then_some(PAGE_MAX));
         // Names are printed page by page, so that any number of them takes little memory.

@@ -329,10 +329,10 @@ impl ValueMetadata {
         !Self { is_item: false, ..self }.is_default()
     }
 
-    /// Returns the metadata as backups and change streams hold it. A claim means nothing in another cluster, and only
-    /// items have one, so its flag stands for `is_item` there. That keeps them readable by earlier releases.
+    /// Returns the metadata as backups and change streams hold it. A claim means nothing in another cluster, so its
+    /// flag stands for `is_item` there. That keeps them readable by earlier releases.
     pub fn for_backup(self) -> Self {
-        Self { is_claimed: self.is_claimed || self.is_item, is_item: false, ..self }
+        Self { is_claimed: self.is_item, is_item: false, ..self }
     }
 
     /// Returns what the metadata becomes in the cluster that it is copied to.

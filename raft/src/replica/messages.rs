@@ -35,7 +35,7 @@ const KEPT_BYTES_MAX: usize = 256 << 10;
 pub struct MessagePlace {
     pub shard: ShardId,
     pub number: u64,
-    /// Whether an earlier leader may have sent it.
+    /// Whether an earlier leader may have sent it. Without a message, `false` says that there was one at that time.
     pub is_resent: bool,
 }
 
@@ -95,6 +95,8 @@ pub(crate) struct ShardMessages {
     outbox: MessageOutbox,
     kept: VecDeque<(LogTime, LoggedMessage)>,
     kept_bytes: usize,
+    /// The last message that is no longer kept.
+    forgotten: Option<(LogTime, MessagePlace)>,
     /// The messages of this leader's proposals whose entries had no room for them.
     oversized: Vec<(WriteId, Instant, Vec<ScriptPublishedMessage>)>,
 }
@@ -146,20 +148,36 @@ impl ShardMessages {
             ScriptPublishedMessage { channel, payload, ..*it }
         };
         let message = logged.message.as_ref().filter(|_| bytes_of(logged) <= KEPT_BYTES_MAX).map(copy);
-        let kept = LoggedMessage { place: MessagePlace { is_resent: true, ..logged.place }, message, ..*logged };
+        let place = MessagePlace { is_resent: message.is_some(), ..logged.place };
+        let kept = LoggedMessage { place, message, ..*logged };
         self.kept_bytes += bytes_of(&kept);
         self.kept.push_back((stamp, kept));
         while KEPT_BYTES_MAX < self.kept_bytes {
-            self.kept_bytes -= self.kept.pop_front().map_or(0, |(_, oldest)| bytes_of(&oldest));
+            self.forget_oldest();
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        if let Some((stamp, oldest)) = self.kept.pop_front() {
+            self.kept_bytes -= bytes_of(&oldest);
+            self.forgotten = Some((stamp, oldest.place));
         }
     }
 
     /// Sends again what the leader before this one may not have sent. Call it once all of its entries are applied.
-    pub(super) fn take_over(&self, shard: ShardId, state: &ShardStateMachine, now: LogTime) {
+    pub(super) fn take_over(&mut self, shard: ShardId, state: &ShardStateMachine, now: LogTime) {
         // By log time, since a replica that has just started has applied old entries just now.
-        let recent =
-            self.kept.iter().filter(|(stamp, _)| Duration::from_millis(now.0.saturating_sub(stamp.0)) < KEPT_TIME);
-        recent.for_each(|(_, logged)| self.outbox.push(OutboxItem::Message(logged.clone())));
+        let age = |stamp: &LogTime| Duration::from_millis(now.0.saturating_sub(stamp.0));
+        while self.kept.front().is_some_and(|(stamp, _)| KEPT_TIME <= age(stamp)) {
+            self.forget_oldest();
+        }
+        if let Some((stamp, place)) = self.forgotten
+            && let Some(applied_at) = Instant::now().checked_sub(age(&stamp))
+        {
+            let place = MessagePlace { is_resent: false, ..place };
+            self.outbox.push(OutboxItem::Message(LoggedMessage { place, message: None, applied_at }));
+        }
+        self.kept.iter().for_each(|(_, logged)| self.outbox.push(OutboxItem::Message(logged.clone())));
         if 0 < state.message_count() {
             let place = MessagePlace { shard, number: state.message_count(), is_resent: true };
             self.outbox.push(OutboxItem::Message(LoggedMessage { place, message: None, applied_at: Instant::now() }));
@@ -167,8 +185,8 @@ impl ShardMessages {
     }
 
     pub(super) fn expire(&mut self) {
-        while let Some((_, oldest)) = self.kept.pop_front_if(|(_, it)| KEPT_TIME < it.applied_at.elapsed()) {
-            self.kept_bytes -= bytes_of(&oldest);
+        while self.kept.front().is_some_and(|(_, it)| KEPT_TIME < it.applied_at.elapsed()) {
+            self.forget_oldest();
         }
         if self.kept.is_empty() {
             self.kept = VecDeque::new();

@@ -9,6 +9,7 @@ use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encod
 use steadfast_io::transport::offload::wait_for_second_poll;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::keyspace::lookups::HitCounts;
+use steadfast_state::machine::meta::ClusterMap;
 use steadfast_sys::mutant::Mutant;
 use tokio::time::Instant;
 
@@ -122,11 +123,28 @@ impl<Q: ReadQueryWireCodec> ShardCodec for ReadRequest<Q> {
     }
 }
 
-/// Refuses a client's fresh read of a closed shard, which the node that has taken it may not know to be closed.
-fn check_cordon(read: &ReadRequest<impl ReadQueryWireCodec>, shard: &Shard) -> Result<(), RequestRefusal> {
-    let Err(refusal) = shard.read_applied_state().state.cluster_map().admit_read(false) else { return Ok(()) };
-    let is_served = read.allows_any_replica() || read.query.calls().iter().any(RedisCall::is_unnamed);
-    if is_served { Ok(()) } else { Err(RequestRefusal::Restore(refusal)) }
+impl<Q> ReadRequest<Q> {
+    /// Returns what a shard has read, but refuses a client's fresh read if the shard is closed by then. The node that has
+    /// taken the read may not know that yet.
+    fn unless_closed<T>(
+        &self,
+        read: Result<T, ShardReadError>,
+        router: &RequestRouter,
+        shard: &Shard,
+    ) -> AttemptResult<T>
+    where
+        Q: ReadQueryWireCodec,
+    {
+        let response = read.map_err(|it| router.map_read_error(shard, it))?;
+        let cordon = shard.read_applied_state().state.cluster_map().restore_cordon();
+        let Err(refusal) = cordon.admit(None) else { return Ok(response) };
+        // Only the map tells a cordon that serves reads, and it may have lifted this one.
+        let is_open = |map: &ClusterMap| cordon.number <= map.restore_cordon().number && map.admit_read(false).is_ok();
+        let is_served = self.allows_any_replica()
+            || self.query.calls().iter().any(RedisCall::is_unnamed)
+            || router.ctx.with_cluster_map(is_open);
+        if is_served { Ok(response) } else { Err(RequestRefusal::Restore(refusal).into()) }
+    }
 }
 
 impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
@@ -152,8 +170,7 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     }
 
     async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
-        check_cordon(self, shard)?;
-        read_shard(shard, &self.query, self.consistency, deadline).await.map_err(|it| router.map_read_error(shard, it))
+        self.unless_closed(read_shard(shard, &self.query, self.consistency, deadline).await, router, shard)
     }
 
     async fn serve_with_vote(
@@ -165,10 +182,9 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
     ) -> AttemptResult<Self::Response> {
         let wants_quorum = self.consistency == ReadConsistency::Linearizable;
         if wants_quorum && sender.is_some_and(|sender| shard.has_majority_with(sender)) {
-            check_cordon(self, shard)?;
             // This only holds the read back while its connection has no room for responses.
             wait_for_second_poll().await;
-            shard.read_confirmed(&self.query, deadline).await.map_err(|it| router.map_read_error(shard, it))
+            self.unless_closed(shard.read_confirmed(&self.query, deadline).await, router, shard)
         } else {
             self.serve(router, shard, deadline).await
         }
@@ -181,9 +197,9 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
         shard: &'a Shard,
         deadline: Instant,
     ) -> Option<BoxFuture<'a, AttemptResult<Self::Response>>> {
-        Some(Box::pin(async move {
-            shard.read_by_index(&self.query, deadline).await.map_err(|it| router.map_read_error(shard, it))
-        }))
+        Some(Box::pin(
+            async move { self.unless_closed(shard.read_by_index(&self.query, deadline).await, router, shard) },
+        ))
     }
 
     fn add_transit_time(&self, response: &mut Self::Response, time: Duration) -> Result<(), RequestRefusal> {

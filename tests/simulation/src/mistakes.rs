@@ -7,9 +7,10 @@ use crate::script::{CLUSTER, FAULT, Line, NamedWords, SETTINGS, SETUP, Script};
 /// The words after `cluster`, which [`crate::cluster`] reads.
 const CLUSTER_WORDS: &str = "seed nodes shards replicas spares zones token latency_ms sync_ms clocks_ms memory_max \
     segment_bytes segments_max log_memory_bytes_max busy_requests_min slow_scripts borrows registers settles failed_inits";
-const PROTOCOLS: &str = "redis http memcached watch near-cache";
+const PROTOCOLS: &str = "redis http memcached watch near-cache subscriber publisher";
 /// The words after `connect` and the protocol, which [`crate::clients`] reads.
-const CLIENT_WORDS: &str = "node db app resp3 binary cluster_port reads tracking patience_ms bystander hangs_up";
+const CLIENT_WORDS: &str =
+    "node db app resp3 binary cluster_port reads tracking patience_ms bystander hangs_up by pause_ms";
 
 /// Returns a sentence for each mistake.
 pub(crate) fn find_mistakes(script: &Script) -> Vec<String> {

@@ -113,13 +113,16 @@ async fn publish_next(host: &SimHost, zeros: usize) {
 
 #[test]
 fn the_next_leader_sends_the_messages_that_a_dead_one_could_not() {
-    for zeros in [0, 2 * limits::ENTRY_BYTES_MAX] {
+    let oversized = 2 * limits::ENTRY_BYTES_MAX;
+    for (zeros, has_begun) in [(0, true), (oversized, true), (oversized, false)] {
         with_hosts(3, |mut hosts, fabric| async move {
             let (leader, away) = bootstrap_one_shard(&hosts).await;
             wait_until_messages_are_numbered(&hosts).await;
             let (mut listener, mut dropped) = subscribe_until_dropped(&hosts[away]);
-            publish_next(&hosts[away], zeros).await;
-            assert_eq!(receive_until(&mut listener, 1).await, [1]);
+            if has_begun {
+                publish_next(&hosts[away], zeros).await;
+                assert_eq!(receive_until(&mut listener, 1).await, [1]);
+            }
             fabric.partition(&format!("m{leader}"), &format!("m{away}"));
             publish_next(&hosts[leader], zeros).await;
             fabric.crash_host(&format!("m{leader}"));

@@ -1,6 +1,6 @@
 //! A scheduled flush runs once, and deletes nothing that is sent after its time.
 
-use steadfast_codec::types::{Database, LogTime};
+use steadfast_codec::types::{Database, LogTime, ValueMetadata};
 use steadfast_raft::node::api::ForwardingMode;
 use steadfast_state::entry::call::RedisReply;
 
@@ -8,6 +8,14 @@ use super::cross_shard::{bootstrap, hosts_of, isolate, leader_of, shard_of};
 use super::*;
 
 const DELAY: Duration = Duration::from_secs(3);
+
+/// Returns the write of an item, as a memcached client stores one.
+fn put_command(name: &str, value: usize) -> WriteRequest {
+    let key = Key::try_from(Bytes::from(name.to_owned())).expect("the key is short");
+    let value = Value::try_from(Bytes::from(value.to_string())).expect("the value is short");
+    let value = value.with_metadata(ValueMetadata { flags: 1, ..ValueMetadata::default() });
+    WriteRequest::from(KeyCommand::Put { key, value, ttl: None })
+}
 
 /// Stores a key in each of six shards, and schedules their flush.
 async fn fill_and_schedule(hosts: &[SimHost]) -> [&'static str; 6] {

@@ -27,7 +27,7 @@ impl UnmarkedStrings {
         let Some(string) = stored.as_string() else { return stored.is_miss_lease() };
         let metadata = string.metadata();
         let is_unmarked = || self.0.range(stored.revision()..).any(|(_, slots)| slots.has_key(stored.key()));
-        metadata.flags != BUCKET_FLAGS && (!metadata.is_default() || is_unmarked())
+        metadata.flags != BUCKET_FLAGS && (metadata.is_item || metadata.flags != 0 || is_unmarked())
     }
 
     /// Adds those of `other` that lie in both ranges.

@@ -30,8 +30,8 @@ fn a_flush_deletes_what_memcached_has_stored_and_nothing_else() {
         MC.SET grown 1|APPEND grown 2|MC.SET moved 1|RENAME moved renamed|MISSLEASE leased 9000";
     run(&mut state, ReleaseVersion::LATEST, of_memcached);
     assert_eq!(survivors(&state, 1), "");
-    let of_others =
-        "RPUSH jobs 1|SET lock 1|MC.INCR lock|MC.APPEND lock 1|MC.SET taken 1|SET taken 2|RATELIMIT rate 5 9000";
+    let of_others = "RPUSH jobs 1|SET lock 1|MC.INCR lock|MC.APPEND lock 1|MC.DEL lock STALE|MC.SET taken 1|SET taken 2|\
+        RATELIMIT rate 5 1 9000";
     run(&mut state, ReleaseVersion::LATEST, of_others);
     for events_max in [1, 100] {
         assert_eq!(survivors(&state, events_max), "jobs lock rate taken");

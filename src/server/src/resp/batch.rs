@@ -270,36 +270,46 @@ impl ShardBatch {
         splits_for_quota: bool,
     ) -> ShardBatchOutcome {
         let (keys, started) = (sender.node.keys(), Instant::now());
-        let deadline = started + port.timeout_for(sender.client);
         self.lend_calls(lent);
-        let (has_transactions, calls) = (self.has_transactions(), &lent.calls);
-        let shares_limits = self.has_writes() && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
+        let (mut began, mut stages) = (started, None);
+        let result = loop {
+            let deadline = began + port.timeout.duration;
+            let (has_transactions, calls) = (self.has_transactions(), &lent.calls);
+            let shares_limits = self.has_writes() && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
 
-        // Calls that must be undone together, or tried again in smaller batches, go as a request of their own.
-        let (mut stages, may_wait) = (None, has_transactions && are_repeatable(calls));
-        let result = if self.commands[0].is_killed {
-            Ok(Ok(vec![KILLED.into()]))
-        } else if has_transactions && Mutant::TransactionDivided.is_enabled() {
-            Box::pin(mutant_run_one_by_one(sender.node, calls, deadline)).await.map(Ok)
-        } else if self.commands[0].has_too_many_keys() || has_transactions && self.commands.len() == 1 {
-            port.settling(may_wait, keys.exec_transaction(Vec::new(), calls.clone(), deadline))
-                .await
-                .map(replies_unless_undone)
-        } else if shares_limits || has_transactions || self.has_outer_reads() {
-            port.settling(may_wait, keys.run_calls_or_undo(calls.clone(), deadline)).await.map(replies_unless_undone)
-        } else if splits_for_quota && 1 < calls.len() && keys.may_borrow_for_calls(calls) {
-            let response = keys.try_pipeline(calls.clone(), deadline).await;
-            response.inspect(|it| stages = it.stages).map(|it| replies_unless_undone(it.body))
-        } else {
-            // The usual case: a round if this node leads the shard, and else the router.
-            let member = OptionFuture::from(keys.join_round(lent, sender.consistency, started..deadline));
-            let answered = match member.await {
-                Some(served) => served.map(|served| (std::mem::take(&mut lent.replies), served.stages)),
-                None => {
-                    keys.run_calls(&mut lent.calls, sender.consistency, deadline).await.map(|it| (it.body, it.stages))
-                }
+            // Calls that must be undone together, or tried again in smaller batches, go as a request of their own.
+            let may_wait = (has_transactions || self.has_writes && sender.client.is_patient()) && are_repeatable(calls);
+            let result = if self.commands[0].is_killed {
+                Ok(Ok(vec![KILLED.into()]))
+            } else if has_transactions && Mutant::TransactionDivided.is_enabled() {
+                Box::pin(mutant_run_one_by_one(sender.node, calls, deadline)).await.map(Ok)
+            } else if self.commands[0].has_too_many_keys() || has_transactions && self.commands.len() == 1 {
+                port.settling(may_wait, keys.exec_transaction(Vec::new(), calls.clone(), deadline))
+                    .await
+                    .map(replies_unless_undone)
+            } else if shares_limits || has_transactions || may_wait || self.has_outer_reads() {
+                port.settling(may_wait, keys.run_calls_or_undo(calls.clone(), deadline))
+                    .await
+                    .map(replies_unless_undone)
+            } else if splits_for_quota && 1 < calls.len() && keys.may_borrow_for_calls(calls) {
+                let response = keys.try_pipeline(calls.clone(), deadline).await;
+                response.inspect(|it| stages = it.stages).map(|it| replies_unless_undone(it.body))
+            } else {
+                // The usual case: a round if this node leads the shard, and else the router.
+                let member = OptionFuture::from(keys.join_round(lent, sender.consistency, began..deadline));
+                let answered = match member.await {
+                    Some(served) => served.map(|served| (std::mem::take(&mut lent.replies), served.stages)),
+                    None => keys
+                        .run_calls(&mut lent.calls, sender.consistency, deadline)
+                        .await
+                        .map(|it| (it.body, it.stages)),
+                };
+                answered.inspect(|(_, its)| stages = *its).map(|(replies, _)| Ok(replies))
             };
-            answered.inspect(|(_, its)| stages = *its).map(|(replies, _)| Ok(replies))
+            if !port.tries_again(sender.client, &result, (started, began)) {
+                break result;
+            }
+            began = Instant::now();
         };
 
         self.conclude(port, sender, lent, BatchRun { result, took: started.elapsed(), stages })
@@ -322,7 +332,7 @@ impl ShardBatch {
         ClientCalls { calls, summaries, .. }: &mut ClientCalls,
         BatchRun { result, took, stages }: BatchRun,
     ) -> ShardBatchOutcome {
-        let outcome = self.judge(result, calls, took < port.timeout_for(client));
+        let outcome = self.judge(result, calls, took < port.timeout.duration);
         let errors: Vec<_> = match &outcome {
             ShardBatchOutcome::Failed(error) => self.commands.iter().map(|it| it.error_reply(error)).collect(),
             ShardBatchOutcome::Replies(_) | ShardBatchOutcome::TooLarge(_) => Vec::new(),

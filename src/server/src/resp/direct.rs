@@ -38,7 +38,7 @@ impl RedisSession {
         // If all commands are ordinary, they join a round. None takes them if another node leads their shard.
         let classified = self.take_ordinary_calls(&mut requests, pipeline);
         let are_all_ordinary = classified.is_none() && requests.len() == 0;
-        let time = arrived..arrived + self.port.timeout_for(&self.client);
+        let time = arrived..arrived + self.port.timeout.duration;
         let lent = are_all_ordinary.then_some(&mut pipeline.lent_calls);
         let member = lent.and_then(|lent| self.login.node.keys().join_round(lent, self.consistency, time));
         let served = OptionFuture::from(member).await;
@@ -72,6 +72,7 @@ impl RedisSession {
         // Each of these states changes how a command runs or replies, which only the pipeline knows.
         if self.tracking.on.is_some()
             || self.allows_stale_reads
+            || self.client.is_patient()
             || self.reply_mode == ReplyMode::SkipsNext
             || pipeline.is_in_doubt()
             || self.port.pause.is_possible()

@@ -31,6 +31,7 @@ use super::clients::RedisClientDisconnected;
 use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, has_effects, is_keyword};
 use super::commands::{COMMANDS, add_modifier, answer_keyless_subcommand, is_keyless_subcommand};
 use super::parser::RespRequest;
+use super::patience::attend;
 use super::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline};
 use super::publish::PendingPublish;
 use super::rdb::send_rdb_file;
@@ -39,7 +40,6 @@ use super::sentinel::check_sentinel_command;
 use super::session::{RedisSession, ReplyMode};
 use super::split::{CrossSlotSplitCommand, split_by_slot};
 use super::stream::{open_large_read, send_streamed};
-use super::tracking::connection::push_while;
 use super::transaction::{concerns_all_keys, deep_copy_args, is_fcall, is_publish};
 use super::wire::BufferedRedisConnection;
 use super::{monitor, pop};
@@ -317,7 +317,7 @@ impl RedisSession {
     async fn execute_queued_calls(
         &self,
         pipeline: &mut CommandPipeline,
-        wire: &mut BufferedRedisConnection<impl AsyncWrite + Unpin>,
+        wire: &mut BufferedRedisConnection<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<(), RedisClientDisconnected> {
         while !pipeline.is_executed() {
             // A stale read could miss a write of its own pipeline, or a change that `WATCH` or tracking has already seen.
@@ -343,7 +343,8 @@ impl RedisSession {
             let in_flight = pipeline.reserve_wave(sender, wire).await?;
             let wave = {
                 let wave = pin!(pipeline.execute_wave(&self.port, sender, &mut wire.memory));
-                push_while(self.tracking.receiver(self.protocol), wave, &mut wire.replies, &mut wire.stream).await
+                let meanwhile = (self.tracking.receiver(self.protocol), self.port.watched_after(&self.client));
+                attend(wave, meanwhile, (&mut wire.replies, &mut wire.stream, &mut wire.input)).await?
             };
             drop(in_flight);
             wire.has_written |= pipeline.has_written();
@@ -447,9 +448,10 @@ impl RedisSession {
             {
                 Box::pin(run_attended(command.name, handler, &args[1..], self, wire)).await?
             } else {
-                let receiver = self.tracking.receiver(self.protocol);
+                let watched_after = self.port.watched_after(&self.client).filter(|_| executes);
+                let meanwhile = (self.tracking.receiver(self.protocol), watched_after);
                 let reply = pin!(self.run_or_queue_in_multi(command, args));
-                push_while(receiver, reply, &mut wire.replies, &mut wire.stream).await
+                attend(reply, meanwhile, (&mut wire.replies, &mut wire.stream, &mut wire.input)).await?
             };
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             wire.replies.is_muted = self.reply_mode != ReplyMode::On;

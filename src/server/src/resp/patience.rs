@@ -1,18 +1,26 @@
 //! Lets the workers of job queues sit out an outage (decision 58).
 //!
 //! Some exit on any error, and some on a closed connection too, so only a late reply keeps them alive. But a library whose
-//! own timeout ends first sends its command again. So a request waits beyond the port's timeout only if its client has
-//! shown that it waits as long, or if a second attempt would do no harm.
+//! own timeout ends first sends its command again. So a request waits beyond the port's timeout only if a second attempt
+//! would do no harm: if it was not applied, and ends when its client hangs up, or if it may run twice.
 
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use steadfast_codec::limits;
+use steadfast_raft::node::api::RequestError;
 use steadfast_raft::routing::resend::with_outcome_deadline;
 use steadfast_state::entry::call::RedisCall;
-use tokio::time::Instant;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, sleep};
 
-use super::clients::RedisClientInfo;
+use super::clients::{RedisClientDisconnected, RedisClientInfo};
 use super::port::RedisPortState;
+use super::reply::ReplyBuffer;
+use super::tracking::connection::push_while;
+use super::wire::buffer_until_disconnect;
 
 const OUTAGE_MAX: Duration = limits::TIMEOUT_MAX;
 
@@ -42,18 +50,59 @@ pub(super) fn are_repeatable(calls: &[RedisCall]) -> bool {
     calls.iter().all(|call| !call.is_write() || REPEATABLE.contains(&call.name()) && !adds(call))
 }
 
+/// Runs a client's request, and pushes invalidations meanwhile if it has a `receiver`. Otherwise the request ends once
+/// `watched_after` has passed and its client has hung up, since that client may be sending it again.
+pub(super) async fn attend<T>(
+    request: Pin<&mut impl Future<Output = T>>,
+    (receiver, watched_after): (Option<Arc<RedisClientInfo>>, Option<Duration>),
+    (replies, stream, input): (&mut ReplyBuffer, &mut (impl AsyncRead + AsyncWrite + Unpin), &mut BytesMut),
+) -> Result<T, RedisClientDisconnected> {
+    let Some(delay) = watched_after.filter(|_| receiver.is_none()) else {
+        return Ok(push_while(receiver, request, replies, stream).await);
+    };
+    let gone = Box::pin(async move {
+        sleep(delay).await;
+        buffer_until_disconnect(stream, input).await
+    });
+    tokio::select! {
+        biased;
+        done = request => Ok(done),
+        gone = gone => Err(gone),
+    }
+}
+
 impl RedisPortState {
-    /// Notes for how long a client has asked to block. `None`: for ever.
+    /// Notes for how long a client has asked to block. For ever, `None`, is every library's default, and shows nothing.
     pub(super) fn note_blocking_time(&self, client: &RedisClientInfo, time: Option<Duration>) {
-        if time.is_none_or(|time| OUTAGE_MAX <= time) && self.closes_in_outage() {
+        if time.is_some_and(|time| OUTAGE_MAX <= time) && self.closes_in_outage() {
             client.set_patient();
         }
     }
 
-    /// Returns how long a client's command may wait for its shard.
+    /// Whether a request is to run again, because its attempt has waited for a shard in vain.
+    #[inline]
+    pub(super) fn tries_again<T>(
+        &self,
+        client: &RedisClientInfo,
+        attempt: &Result<T, RequestError>,
+        (request_began, attempt_began): (Instant, Instant),
+    ) -> bool {
+        matches!(attempt, Err(RequestError::NotApplied(_)))
+            && client.is_patient()
+            && self.timeout.duration / 2 < attempt_began.elapsed()
+            && request_began.elapsed() < OUTAGE_MAX
+    }
+
+    /// Returns how long a client's read may wait for its shard.
     #[inline]
     pub(super) fn timeout_for(&self, client: &RedisClientInfo) -> Duration {
         if client.is_patient() { OUTAGE_MAX } else { self.timeout.duration }
+    }
+
+    /// Returns after how long a client's request lasts only while it stays connected.
+    #[inline]
+    pub(super) fn watched_after(&self, client: &RedisClientInfo) -> Option<Duration> {
+        client.is_patient().then_some(self.timeout.duration)
     }
 
     /// Runs a write. If it `may_wait`, and its outcome is in doubt at its deadline, the node goes on finding that out.

@@ -37,7 +37,7 @@ pub(super) async fn execute_blocking(
     queues.yield_if_many_keys(wait.keys.len()).await;
     let call = RedisCall { args: deep_copy_args(&call.args), ..*call };
     session.client.note_command(call.name(), None);
-    session.port.note_blocking_time(&session.client, wait.timeout);
+    session.port.note_blocking_time(&session.client, wait.timeout.filter(|_| session.tracking.on.is_none()));
     let mut blocking = BlockingCall::new(queues, session.login.node.clone(), call, wait);
     // A pop's item is lost unless its outcome is found, so a second attempt could do no more harm.
     let result = match session.port.settling(true, blocking.try_without_blocking()).await.transpose() {

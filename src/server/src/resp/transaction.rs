@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -26,6 +25,7 @@ use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
+use super::clients::RedisClientInfo;
 use super::parser::args_memory_bytes;
 use super::patience::are_repeatable;
 use super::port::RedisPortState;
@@ -398,7 +398,7 @@ impl MultiState {
         &mut self,
         port: &RedisPortState,
         node: &Node,
-        timeout: Duration,
+        client: &RedisClientInfo,
     ) -> Result<Option<(Vec<RedisReply>, CommandsDeferredAfterExec)>, Failure> {
         let MultiQueue { mut calls, functions, rewritten, deferred, modifiers, aborted, .. } =
             self.queue.take().ok_or("EXEC without MULTI")?;
@@ -430,15 +430,24 @@ impl MultiState {
             let hint = if port.is_for_cluster_clients { ", or to the port of --redis" } else { "" };
             return Err(refusal.with_suffix(hint));
         }
-        let deadline = Instant::now() + timeout;
+        let started = Instant::now();
         let nulls: Vec<_> = calls.iter().map(RedisCall::null_arrays).collect();
         let modified = modifiers.map(|modifiers| node.with_modifiers(*modifiers));
         let node = modified.as_ref().unwrap_or(node);
         let executed = if calls.iter().any(is_stand_in) {
-            let recorded = node.keys().find_recorded_result(calls, deadline).await;
+            let recorded = node.keys().find_recorded_result(calls, started + port.timeout_for(client)).await;
             recorded.transpose().ok_or_else(|| discarded_error(&NO_FUNCTION))?.map(|response| response.body)
         } else {
-            port.settling(are_repeatable(&calls), node.keys().exec_transaction(watched, calls, deadline)).await
+            let (may_wait, mut request) = (are_repeatable(&calls), (watched, calls));
+            loop {
+                let (copy, began) = (client.is_patient().then(|| request.clone()), Instant::now());
+                let attempt = node.keys().exec_transaction(request.0, request.1, began + port.timeout.duration);
+                let attempt = port.settling(may_wait, attempt).await;
+                match copy.filter(|_| port.tries_again(client, &attempt, (started, began))) {
+                    Some(copy) => request = copy,
+                    None => break attempt,
+                }
+            }
         };
         match executed {
             Ok(WriteResult::Undone(why)) => Err(why.to_execabort_error()),

@@ -75,7 +75,7 @@ pub(crate) struct BufferedRedisConnection<S> {
     /// Counts what the stream has [read ahead](super::backlog) while a write was stuck.
     read_ahead_bytes: Arc<AtomicUsize>,
     pub(super) client: Arc<RedisClientInfo>,
-    input: BytesMut,
+    pub(super) input: BytesMut,
     pub(crate) replies: ReplyBuffer,
     pub(crate) memory: ConnectionMemory,
     /// Whether a write of the current pipeline was or may have been applied.
@@ -236,15 +236,22 @@ impl<S: AsyncRead + Unpin> BufferedRedisConnection<S> {
     /// Returns when a client that is waiting for a reply disconnects. Input is buffered meanwhile, up to the
     /// small-buffer limit; if a client sends more than that, its disconnect goes unnoticed.
     pub(super) async fn wait_for_disconnect(&mut self) -> RedisClientDisconnected {
-        let Self { stream, input, .. } = self;
-        while input.len() < SMALL_BYTES {
-            let read = read_via_shared_buffer(stream, |read| input.extend_from_slice(read)).await;
-            if !matches!(read, Ok(1..)) {
-                return RedisClientDisconnected;
-            }
-        }
-        pending().await
+        buffer_until_disconnect(&mut self.stream, &mut self.input).await
     }
+}
+
+/// As [`BufferedRedisConnection::wait_for_disconnect`], while the rest of the connection is borrowed.
+pub(super) async fn buffer_until_disconnect(
+    stream: &mut (impl AsyncRead + Unpin),
+    input: &mut BytesMut,
+) -> RedisClientDisconnected {
+    while input.len() < SMALL_BYTES {
+        let read = read_via_shared_buffer(stream, |read| input.extend_from_slice(read)).await;
+        if !matches!(read, Ok(1..)) {
+            return RedisClientDisconnected;
+        }
+    }
+    pending().await
 }
 
 impl<S: AsyncWrite + Unpin> BufferedRedisConnection<S> {

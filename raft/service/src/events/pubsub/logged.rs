@@ -63,9 +63,15 @@ impl PubSubBroker {
         let lost_at = match cursors.get(&shard) {
             Some(last) if number <= *last => return,
             Some(last) => (last.saturating_add(message.is_some().into()) < number).then(Instant::now),
-            // A subscriber may have had it from an earlier process of this node, or not.
-            None if is_resent => published_at.filter(|_| message.is_some()),
-            None => published_at.filter(|_| message.is_none()),
+            // This node has had none of the shard's messages. What a leader repeats may be long past, as when a node
+            // applies its log again at its start, so only a new message begins the count.
+            None if is_resent || message.is_none() => {
+                if let Some(missed_at) = published_at.filter(|_| message.is_some() || !is_resent) {
+                    self.registry.drop_subscribers_as_of(missed_at, |_| true);
+                }
+                return;
+            }
+            None => None,
         };
         cursors.insert(shard, number);
         if let Some(lost_at) = lost_at {

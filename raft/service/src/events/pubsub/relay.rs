@@ -303,7 +303,11 @@ impl PubSubRelay {
             while queue.pop().is_some() {}
             queue.lost_at = None;
         } else if !frame.is_numbered
-            || queue.messages.front().is_some_and(|it| RESEND_TIME_MAX < it.published_at.elapsed())
+            || queue
+                .messages
+                .iter()
+                .find(|it| it.message.is_some())
+                .is_some_and(|it| RESEND_TIME_MAX < it.published_at.elapsed())
         {
             queue.discard_all(node);
         }

@@ -246,9 +246,9 @@ error_codes! {
     /// the cluster is a standby, or follows a Redis
     Following = "following", 409, "The cluster follows another store",
         advice: "use the store that it follows, read with `consistency=stale`, or end the following: \
-            [cut over](migrate/redis.md#follow-and-cut-over) or [promote](operate/standby.md)",
-        hint: "use the store that it follows, or read with consistency=stale; `steadfast follow URL --cut-over` or \
-            `steadfast cluster promote` opens this one";
+            [cut over from Redis](migrate/redis.md#follow-and-cut-over), or [switch to the standby](operate/standby.md)",
+        hint: "use the store that it follows, or get, list or export with the consistency `stale`; `steadfast stream \
+            --to URL --cut-over` opens a standby, and `steadfast follow URL --cut-over` a copy of Redis";
     /// the user has no permission for the command, key or channel
     Forbidden = "forbidden", 403, "Permission denied",
         advice: "`steadfast user list`, `steadfast role list`",

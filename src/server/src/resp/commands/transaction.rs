@@ -60,7 +60,7 @@ pub(super) async fn handle_exec(
     let crosses_shards = session.transaction.crosses_shards(port);
     let node = session.node_for_calls().clone();
     let keyed = session.transaction.with_idempotency_key(&node);
-    let executed = session.transaction.exec(port, &node, port.timeout_for(&session.client)).await;
+    let executed = session.transaction.exec(port, &node, &session.client).await;
     if crosses_shards {
         port.slow_commands().record_cross_shard_exec(&session.client, port.node.wall_ms(), started.elapsed());
     }

@@ -482,6 +482,58 @@ fn an_outage_closes_a_connection_only_if_its_pipeline_may_be_sent_again() {
 }
 
 #[test]
+fn a_worker_waits_out_an_outage_unless_it_hangs_up() {
+    with_nodes(3, 1, async |nodes| {
+        let at = (nodes.leader(0) + 1) % 3;
+        let mut port = open_port(&nodes.ports[at].node, false);
+        port.timeout = RedisTimeout::default();
+        let port = Arc::new(port);
+        let [mut stays, mut leaves, mut leaves_watching, mut pooled] = [(); 4].map(|()| RespTestClient::connect(&port));
+        for (client, seconds) in [(&mut stays, 60), (&mut leaves, 60), (&mut leaves_watching, 60), (&mut pooled, 0)] {
+            client.run_inline(&format!("RPUSH jobs 1\r\nBLPOP jobs {seconds}")).await;
+        }
+        leaves_watching.run_inline("WATCH other").await;
+        nodes.cut_off(at);
+        sleep(Duration::from_secs(2)).await;
+        stays.send("INCR n\r\n").await;
+        leaves.send("INCRBY n 10\r\n").await;
+        leaves_watching.send("MULTI\r\nINCRBY n 100\r\nEXEC\r\n").await;
+        pooled.send("INCRBY n 1000\r\n").await;
+        sleep(Duration::from_secs(5)).await;
+        drop((leaves, leaves_watching));
+        assert_eq!(pooled.read_to_end().await, "");
+        sleep(Duration::from_secs(8)).await;
+        nodes.network.heal_all();
+        stays.expect_bytes(b":1\r\n").await;
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(stays.run_inline("INCRBY n 0").await, ":1");
+    });
+}
+
+/// Its library might else give up first, and send the write again.
+#[test]
+fn a_worker_hears_in_time_of_a_write_in_doubt_unless_that_may_run_twice() {
+    with_nodes(3, 1, async |nodes| {
+        let at = nodes.leader(0);
+        let mut port = open_port(&nodes.ports[at].node, false);
+        port.timeout = RedisTimeout::default();
+        let port = Arc::new(port);
+        let [mut counts, mut beats] = [(); 2].map(|()| RespTestClient::connect(&port));
+        for client in [&mut counts, &mut beats] {
+            client.run_inline("RPUSH jobs 1\r\nBLPOP jobs 60").await;
+        }
+        nodes.cut_off(at);
+        let started = Instant::now();
+        beats.send("HSET worker state busy\r\n").await;
+        let reply = counts.run_inline("INCR n").await;
+        assert!(reply.starts_with("-UNKNOWN") && started.elapsed() < Duration::from_secs(5), "{reply}");
+        sleep(Duration::from_secs(10)).await;
+        nodes.network.heal_all();
+        beats.expect_bytes(b":1\r\n").await;
+    });
+}
+
+#[test]
 fn a_flush_or_a_swap_waits_no_longer_for_a_majority_than_other_commands() {
     for shards in [1, 3] {
         with_nodes(3, shards, async |nodes| {

@@ -85,7 +85,7 @@ fn closing_a_cluster_ends_its_waiting_reads_and_empties_its_clients_caches() {
         queued.send("MULTI\r\nGET session\r\n").await;
         sleep(Duration::from_secs(1)).await;
         nodes.ports[0].node.admin().follow(FollowRequest::Begin, Instant::now() + PATIENCE).await.unwrap();
-        assert_eq!(caching.read_until("_").await, ">2 $10 invalidate _");
+        assert_eq!(caching.read_until("session").await, ">2 $10 invalidate _ >2 $10 invalidate *1 $7 session");
         assert!(waiting.run_inline("PING").await.starts_with("-READONLY"));
         assert!(queued.run_inline("EXEC").await.starts_with("+OK +QUEUED -READONLY"));
         assert!(nodes.ask_cluster_port(1, "CLUSTER GETKEYSINSLOT 1 1").await.starts_with("-READONLY"));

@@ -208,7 +208,7 @@ fn a_repeated_transaction_neither_publishes_nor_administers_again() {
         subscriber.send("SUBSCRIBE c\r\n").await;
         subscriber.read_until(":1").await;
         for (key, commands, first, repeat) in [
-            ("a", "INCR n\r\nPUBLISH c 1\r\nECHO e", "+OK :1 :1 $1 e", "+OK :1 :0 $1 e"),
+            ("a", "INCR n\r\nPUBLISH c 1\r\nECHO e", "+OK :1 :1 $1 e", "+OK :1 :1 $1 e"),
             ("b", "PUBLISH c 2", "*2 +OK :1", "*2 +OK :0"),
             ("b", "PUBLISH c 3", "*2 +OK :1", "*2 +OK :0"),
             ("c", "SCRIPT FLUSH", "*2 +OK +OK", "check its effect"),

@@ -399,7 +399,7 @@ fn set_until(key: &Key, value: &Value, deadline: Option<Bytes>) -> Vec<RedisCall
         Some(deadline) if metadata.is_default() => {
             return vec![call_on(key, "SET", [bytes, "PXAT".into(), deadline.clone()])];
         }
-        None if metadata.is_default() => call_on(key, "SET", [bytes]),
+        Some(_) | None if !metadata.is_item && metadata.flags == 0 => call_on(key, "SET", [bytes]),
         Some(_) | None => call_on(key, "MC.SET", [bytes, "FLAGS".into(), metadata.flags.to_string().into()]),
     };
     let expire = deadline.map_or_else(|| call_on(key, "PERSIST", []), |deadline| call_on(key, "PEXPIREAT", [deadline]));
