@@ -332,7 +332,7 @@ impl ValueMetadata {
     /// Returns the metadata as backups and change streams hold it. A claim means nothing in another cluster, so its
     /// flag stands for `is_item` there. That keeps them readable by earlier releases.
     pub fn for_backup(self) -> Self {
-        Self { is_claimed: self.is_item, is_item: false, ..self }
+        Self { is_claimed: self.is_claimed || self.is_item, is_item: false, ..self }
     }
 
     /// Returns what the metadata becomes in the cluster that it is copied to.

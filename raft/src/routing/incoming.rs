@@ -62,11 +62,9 @@ impl ForwardedRequest {
         let header = forward::decode_request_header(&mut input)?;
         let wrong_kind = DecodeError::OutOfBounds { what: "kind of command" };
         let request = match input.read()? {
-            request_tag::GET => Self::Get(ReadRequest { consistency: input.read()?, query: input.read()? }),
-            request_tag::CALLS => {
-                Self::Calls(ReadRequest { consistency: input.read()?, query: CALLS.get(&mut input)? })
-            }
-            request_tag::SESSIONS => Self::Sessions(ReadRequest { consistency: input.read()?, query: input.read()? }),
+            request_tag::GET => Self::Get(ReadRequest::decode(&mut input, ByteSource::read)?),
+            request_tag::CALLS => Self::Calls(ReadRequest::decode(&mut input, |input| CALLS.get(input))?),
+            request_tag::SESSIONS => Self::Sessions(ReadRequest::decode(&mut input, ByteSource::read)?),
             request_tag::REQUEST_WRITE => match decode_known_command(&mut input)? {
                 LogCommand::Write(request) if request.slot().is_some() => Self::Write(request),
                 LogCommand::Write(_) | LogCommand::OwnSlots { .. } | LogCommand::Meta(_) | LogCommand::TwoPhase(_) => {

@@ -31,6 +31,17 @@ use crate::replica::read::stale::StalenessBounds;
 pub struct ReadRequest<Q> {
     pub query: Q,
     pub consistency: ReadConsistency,
+    /// Whether the node that has taken the read knew the cluster to be closed, and so has judged who may read.
+    pub knows_cordon: bool,
+}
+
+/// Since 0.7, this byte precedes the consistency of a read that [knows the cordon](ReadRequest::knows_cordon).
+const KNOWS_CORDON: u8 = 3;
+
+impl RequestRouter {
+    pub fn read_request<Q>(&self, query: Q, consistency: ReadConsistency) -> ReadRequest<Q> {
+        ReadRequest { query, consistency, knows_cordon: self.ctx.with_cluster_map(|it| it.admit_read(false).is_err()) }
+    }
 }
 
 /// Lists keys of a shard.
@@ -108,7 +119,11 @@ impl<Q: ReadQueryWireCodec> ShardCodec for ReadRequest<Q> {
     type Response = ShardResponse<Q::Body>;
 
     fn encode_request(&self, out: &mut impl ByteSink) {
-        (Q::REQUEST_TAG, self.consistency, &self.query).put(out);
+        Q::REQUEST_TAG.put(out);
+        if self.knows_cordon {
+            KNOWS_CORDON.put(out);
+        }
+        (self.consistency, &self.query).put(out);
     }
 
     fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
@@ -124,6 +139,16 @@ impl<Q: ReadQueryWireCodec> ShardCodec for ReadRequest<Q> {
 }
 
 impl<Q> ReadRequest<Q> {
+    /// Decodes what follows the request's tag.
+    pub(super) fn decode(
+        input: &mut Bytes,
+        decode_query: impl FnOnce(&mut Bytes) -> Result<Q, DecodeError>,
+    ) -> Result<Self, DecodeError> {
+        let knows_cordon = input.starts_with(&[KNOWS_CORDON]);
+        input.skip(knows_cordon.into())?;
+        Ok(Self { consistency: input.read()?, query: decode_query(input)?, knows_cordon })
+    }
+
     /// Returns what a shard has read, but refuses a client's fresh read if the shard is closed by then. The node that has
     /// taken the read may not know that yet.
     fn unless_closed<T>(
@@ -136,13 +161,14 @@ impl<Q> ReadRequest<Q> {
         Q: ReadQueryWireCodec,
     {
         let response = read.map_err(|it| router.map_read_error(shard, it))?;
+        if self.knows_cordon || self.allows_any_replica() {
+            return Ok(response);
+        }
         let cordon = shard.read_applied_state().state.cluster_map().restore_cordon();
         let Err(refusal) = cordon.admit(None) else { return Ok(response) };
         // Only the map tells a cordon that serves reads, and it may have lifted this one.
         let is_open = |map: &ClusterMap| cordon.number <= map.restore_cordon().number && map.admit_read(false).is_ok();
-        let is_served = self.allows_any_replica()
-            || self.query.calls().iter().any(RedisCall::is_unnamed)
-            || router.ctx.with_cluster_map(is_open);
+        let is_served = self.query.calls().iter().any(RedisCall::is_unnamed) || router.ctx.with_cluster_map(is_open);
         if is_served { Ok(response) } else { Err(RequestRefusal::Restore(refusal).into()) }
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::RequestRouter;
 use super::forward::{request_tag, response_tag};
-use super::read::{ReadQueryWireCodec, ReadRequest};
+use super::read::ReadQueryWireCodec;
 use crate::node::api::{
     ForwardingMode, ReadConsistency, RequestError, RequestRefusal, ResponseHeader, ShardResponse, UnknownOutcomeCause,
 };
@@ -59,7 +59,7 @@ impl RequestRouter {
         query: SessionQuery,
         deadline: Instant,
     ) -> Result<R, RequestError> {
-        let read = ReadRequest { query, consistency: ReadConsistency::Linearizable };
+        let read = self.read_request(query, ReadConsistency::Linearizable);
         let ShardResponse { header, body, .. } = self.send(&read, ForwardingMode::Proxy, deadline).await?;
         let result = body.map_err(|error| RequestError::NotApplied(RequestRefusal::Session(error)))?;
         R::from_result(result).ok_or_else(|| unreadable_reply(&header))

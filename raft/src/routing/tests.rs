@@ -49,7 +49,7 @@ fn sample_value() -> Value {
 }
 
 fn read_request<Q>(query: Q) -> ReadRequest<Q> {
-    ReadRequest { query, consistency: ReadConsistency::Linearizable }
+    ReadRequest { query, consistency: ReadConsistency::Linearizable, knows_cordon: false }
 }
 
 fn scan_request(keys_max: u32, consistency: ReadConsistency) -> ShardKeyScanRequest {
@@ -303,7 +303,7 @@ fn every_read_consistency_round_trips() {
         ReadConsistency::Stale { max_staleness: None, min_applied: None },
         ReadConsistency::Stale { max_staleness, min_applied: Some(Revision(7)) },
     ] {
-        let request = ReadRequest { query: sample_key(), consistency };
+        let request = ReadRequest { query: sample_key(), consistency, knows_cordon: false };
         assert_eq!(round_trip_request(&request), Ok(ForwardedRequest::Get(request)));
     }
 }

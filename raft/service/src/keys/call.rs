@@ -4,7 +4,6 @@ use futures_util::future::BoxFuture;
 use steadfast_codec::types::{Database, Key, Revision};
 use steadfast_codec::{SlotSet, limits};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency, RequestError, RequestRefusal, ShardResponse};
-use steadfast_raft::routing::read::ReadRequest;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
@@ -91,7 +90,7 @@ impl<'a> KeysHandle<'a> {
         let stays_here = self.node.forwarding == ForwardingMode::Proxy
             && limits::FRAME_BYTES_MAX / 2 < calls.iter().map(RedisCall::encoded_bytes).sum();
         let forwarding = if stays_here { ForwardingMode::Local } else { self.node.forwarding };
-        let read = ReadRequest { query: std::mem::take(calls), consistency };
+        let read = self.inner.router.read_request(std::mem::take(calls), consistency);
         let response = self.inner.router.route_and_serve_with_retries(&read, forwarding, deadline).await;
         *calls = read.query;
         if stays_here && matches!(response, Err(RequestError::Redirect(_))) {

@@ -23,7 +23,6 @@ use steadfast_raft::node::api::{
     ForwardingMode, FreshnessGuarantee, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
 use steadfast_raft::replica::read::together;
-use steadfast_raft::routing::read::ReadRequest;
 use steadfast_state::commands::KeySplit;
 use steadfast_state::commands::cross_shard::split::ReplyMerge;
 use steadfast_state::commands::key::exists::KEYVERSION;
@@ -196,7 +195,7 @@ impl<'a> KeysHandle<'a> {
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<Vec<RedisReply>>, RequestError> {
-        let read = ReadRequest { query, consistency };
+        let read = self.inner.router.read_request(query, consistency);
         self.inner.router.send(&read, ForwardingMode::Proxy, deadline).await
     }
 

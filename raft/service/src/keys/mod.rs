@@ -12,7 +12,6 @@ use steadfast_codec::{Encode, SlotSet, limits};
 use steadfast_raft::node::api::{
     FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
-use steadfast_raft::routing::read::ReadRequest;
 use steadfast_raft::routing::sessions::session_reply;
 use steadfast_state::commands::cross_shard::sessions::sequential_key;
 use steadfast_state::entry::access::UserRights;
@@ -103,7 +102,7 @@ impl<'a> KeysHandle<'a> {
         self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
         let awaits = |flushed: &SlotSet| key.db() == Database::ZERO && !flushed.has_key(key.as_bytes());
         self.wait_for_due_flush_to_read(&awaits, consistency, deadline).await?;
-        self.inner.router.send(&ReadRequest { query: key, consistency }, self.node.forwarding, deadline).await
+        self.inner.router.send(&self.inner.router.read_request(key, consistency), self.node.forwarding, deadline).await
     }
 
     /// Runs a request, owned or borrowed, on the shards of its keys. Of a batch's options, the caller sets only

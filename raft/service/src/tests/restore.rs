@@ -215,6 +215,13 @@ fn request_across_shards_is_refused_whole_while_one_of_them_follows() {
             };
             let transaction = WriteRequest::transaction(Vec::new(), vec![put(a), put(b)], Vec::new(), 0);
             assert_eq!(node.keys().write(transaction, deadline()).await.map(drop), Err(FOLLOWING));
+            // No node has heard of this cordon, so the shard refuses a fresh read by itself.
+            for host in &hosts {
+                assert_eq!(run(&host.node, &["EXISTS", b]).await, Err(FOLLOWING));
+            }
+            let lifted = MetaCommand::RestoreCordon(RestoreCordon { number: 2, holder: None });
+            let shards = std::iter::once(shard_of(&hosts, b));
+            crate::settings::send_to_data_shards(&node.inner, &lifted, shards, deadline()).await.expect("it serves");
             assert_eq!(run(node, &["EXISTS", a, b]).await, Ok(RedisReply::Integer(0)));
         });
     }

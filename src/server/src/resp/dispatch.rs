@@ -631,7 +631,8 @@ impl RedisSession {
         }
         if is_only("EXEC") {
             let is_contested = self.transaction.contested_keys(&self.port).is_some();
-            let calls = if is_contested { None } else { self.transaction.take_plain_calls() };
+            let is_closed = self.port.node.check_reads_served(self.allows_stale_reads).is_err();
+            let calls = if is_contested || is_closed { None } else { self.transaction.take_plain_calls() };
             return calls.map(|calls| pipeline.push_transaction(calls)).is_some();
         }
         let started = Instant::now();

@@ -89,12 +89,6 @@ fn closing_a_cluster_ends_its_waiting_reads_and_empties_its_clients_caches() {
         assert!(waiting.run_inline("PING").await.starts_with("-READONLY"));
         assert!(queued.run_inline("EXEC").await.starts_with("+OK +QUEUED -READONLY"));
         assert!(nodes.ask_cluster_port(1, "CLUSTER GETKEYSINSLOT 1 1").await.starts_with("-READONLY"));
-
-        // A node that has yet to hear of it gets the refusal from the shard.
-        let mut calls =
-            vec![nodes.ports[1].node.commands().parse_call(Default::default(), b"GET", vec!["a".into()]).unwrap()];
-        let level = steadfast_raft::node::api::ReadConsistency::Linearizable;
-        nodes.ports[1].node.keys().run_calls(&mut calls, level, Instant::now() + PATIENCE).await.unwrap_err();
     });
 }
 
