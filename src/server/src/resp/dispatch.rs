@@ -30,8 +30,8 @@ use super::batch::RespShardBatchExecutor;
 use super::clients::RedisClientDisconnected;
 use super::command::{ConnectionCommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, has_effects, is_keyword};
 use super::commands::{COMMANDS, add_modifier, answer_keyless_subcommand, is_keyless_subcommand};
+use super::hang_up::run_unless_hung_up;
 use super::parser::RespRequest;
-use super::patience::attend;
 use super::pipeline::{BEHIND_UNKNOWN_WRITE, CommandPipeline};
 use super::publish::PendingPublish;
 use super::rdb::send_rdb_file;
@@ -344,7 +344,7 @@ impl RedisSession {
             let wave = {
                 let wave = pin!(pipeline.execute_wave(&self.port, sender, &mut wire.memory));
                 let meanwhile = (self.tracking.receiver(self.protocol), self.port.watched_after(&self.client));
-                attend(wave, meanwhile, (&mut wire.replies, &mut wire.stream, &mut wire.input)).await?
+                run_unless_hung_up(wave, meanwhile, (&mut wire.replies, &mut wire.stream, &mut wire.input)).await?
             };
             drop(in_flight);
             wire.has_written |= pipeline.has_written();
@@ -451,7 +451,7 @@ impl RedisSession {
                 let watched_after = self.port.watched_after(&self.client).filter(|_| executes);
                 let meanwhile = (self.tracking.receiver(self.protocol), watched_after);
                 let reply = pin!(self.run_or_queue_in_multi(command, args));
-                attend(reply, meanwhile, (&mut wire.replies, &mut wire.stream, &mut wire.input)).await?
+                run_unless_hung_up(reply, meanwhile, (&mut wire.replies, &mut wire.stream, &mut wire.input)).await?
             };
             wire.has_written |= (executes || changes) && may_be_applied(&reply);
             wire.replies.is_muted = self.reply_mode != ReplyMode::On;

@@ -84,6 +84,7 @@ mod cordon;
 mod counters;
 mod direct;
 mod dispatch;
+mod hang_up;
 mod majority;
 mod metrics;
 mod monitor;

@@ -4,23 +4,16 @@
 //! own timeout ends first sends its command again. So a request waits beyond the port's timeout only if a second attempt
 //! would do no harm: if it was not applied, and ends when its client hangs up, or if it may run twice.
 
-use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::routing::resend::with_outcome_deadline;
 use steadfast_state::entry::call::RedisCall;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::clients::{RedisClientDisconnected, RedisClientInfo};
+use super::clients::RedisClientInfo;
 use super::port::RedisPortState;
-use super::reply::ReplyBuffer;
-use super::tracking::connection::push_while;
-use super::wire::buffer_until_disconnect;
 
 const OUTAGE_MAX: Duration = limits::TIMEOUT_MAX;
 
@@ -48,27 +41,6 @@ const REPEATABLE: [&str; 17] = [
 pub(super) fn are_repeatable(calls: &[RedisCall]) -> bool {
     let adds = |call: &RedisCall| call.name() == "ZADD" && call.args.iter().any(|it| it.eq_ignore_ascii_case(b"INCR"));
     calls.iter().all(|call| !call.is_write() || REPEATABLE.contains(&call.name()) && !adds(call))
-}
-
-/// Runs a client's request, and pushes invalidations meanwhile if it has a `receiver`. Otherwise the request ends once
-/// `watched_after` has passed and its client has hung up, since that client may be sending it again.
-pub(super) async fn attend<T>(
-    request: Pin<&mut impl Future<Output = T>>,
-    (receiver, watched_after): (Option<Arc<RedisClientInfo>>, Option<Duration>),
-    (replies, stream, input): (&mut ReplyBuffer, &mut (impl AsyncRead + AsyncWrite + Unpin), &mut BytesMut),
-) -> Result<T, RedisClientDisconnected> {
-    let Some(delay) = watched_after.filter(|_| receiver.is_none()) else {
-        return Ok(push_while(receiver, request, replies, stream).await);
-    };
-    let gone = Box::pin(async move {
-        sleep(delay).await;
-        buffer_until_disconnect(stream, input).await
-    });
-    tokio::select! {
-        biased;
-        done = request => Ok(done),
-        gone = gone => Err(gone),
-    }
 }
 
 impl RedisPortState {
