@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::ReadConsistency;
 use steadfast_service::events::pubsub::SubscriptionKind::Channel;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::resp::MajorityWatch;
@@ -484,7 +484,7 @@ fn an_outage_closes_a_connection_only_if_its_pipeline_may_be_sent_again() {
 #[test]
 fn a_worker_waits_out_an_outage_unless_it_hangs_up() {
     with_nodes(3, 1, async |nodes| {
-        let at = (nodes.leader(0) + 1) % 3;
+        let at = nodes.leader(0);
         let mut port = open_port(&nodes.ports[at].node, false);
         port.timeout = RedisTimeout::default();
         let port = Arc::new(port);
@@ -494,17 +494,18 @@ fn a_worker_waits_out_an_outage_unless_it_hangs_up() {
         }
         leaves_watching.run_inline("WATCH other").await;
         nodes.cut_off(at);
-        sleep(Duration::from_secs(2)).await;
+        // Until the node has noticed, writes are in doubt.
+        sleep(Duration::from_secs(5)).await;
         stays.send("INCR n\r\n").await;
         leaves.send("INCRBY n 10\r\n").await;
         leaves_watching.send("MULTI\r\nINCRBY n 100\r\nEXEC\r\n").await;
         pooled.send("INCRBY n 1000\r\n").await;
         sleep(Duration::from_secs(5)).await;
         drop((leaves, leaves_watching));
-        assert_eq!(pooled.read_to_end().await, "");
+        assert_eq!(timeout(PATIENCE, pooled.read_to_end()).await.as_deref(), Ok(""));
         sleep(Duration::from_secs(8)).await;
         nodes.network.heal_all();
-        stays.expect_bytes(b":1\r\n").await;
+        timeout(PATIENCE, stays.expect_bytes(b":1\r\n")).await.expect("it is answered");
         sleep(Duration::from_secs(5)).await;
         assert_eq!(stays.run_inline("INCRBY n 0").await, ":1");
     });
