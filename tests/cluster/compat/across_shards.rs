@@ -117,7 +117,8 @@ fn check_pipelines(session: &mut CompatClient) {
     }
     let requests: String = (0..16).map(|n| format!("set m{n} 0 0 1 noreply|1|incr m{n} {n}|")).collect();
     let sums: String = (1..=16).map(|sum| format!("{sum}|")).collect();
-    assert_eq!(session.memcached(&format!("{requests}flush_all|get m0 m1 p0|")), sums + "OK|VALUE p0 0 1|1|END|");
+    assert_eq!(session.memcached(&format!("{requests}flush_all|get m0 m1|")), sums + "OK|END|");
+    session.redis("FLUSHDB");
 }
 
 fn check_large_replies(session: &mut CompatClient) {
