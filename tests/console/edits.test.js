@@ -94,7 +94,10 @@ test("an ephemeral key is shown as such, and still ends with its session after a
 test("an ephemeral key keeps its own session beside its namesake in another database", async (t) => {
   const sessions = [await openSession(), await openSession()];
   for (const db of [0, 1]) await commandWith(`db=${db}&session=${sessions[db]}`, "SET", "twin", "old");
-  await edit(await openKey(await fixture.sharedTab(t), "twin"), { value: "new" });
+  const tab = await openKey(await fixture.openTab(t), "twin");
+  await edit(tab, { value: "new" });
+  // The key's view would go on asking for it once it is gone.
+  await tab.page.close();
   await closeSession(sessions[1]);
   assert.equal(await command("GET", "twin"), "new");
   await closeSession(sessions[0]);
