@@ -94,6 +94,22 @@ fn a_node_that_has_lost_messages_drops_the_subscribers_that_were_there_for_them(
     });
 }
 
+#[test]
+fn a_new_node_drops_the_subscribers_that_have_missed_a_message_before_it_was_known() {
+    with_hosts(4, |hosts, _fabric| async move {
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        wait_until_messages_are_numbered(&hosts[..3]).await;
+        let (_early, mut dropped) = subscribe_until_dropped(&hosts[3]);
+        publish(&hosts[0], 0).await;
+        sleep(Duration::from_secs(1)).await;
+        let mut late = subscribe_to_news(&hosts[3]);
+        hosts[0].run_change(&MembershipChangeRequest::Add { peer: host_address(3) }).await;
+        assert_eq!(timeout(PATIENCE, dropped.recv()).await, Ok(Some(())), "it learns so without a later message");
+        publish(&hosts[0], 1).await;
+        assert_eq!(receive_until(&mut late, 1).await, [1]);
+    });
+}
+
 /// Returns a subscriber, and what says whether it was dropped.
 fn subscribe_until_dropped(host: &SimHost) -> (Subscriber, tokio::sync::mpsc::Receiver<()>) {
     let (on_drop, dropped) = tokio::sync::mpsc::channel(1);

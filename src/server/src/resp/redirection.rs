@@ -2,13 +2,17 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::Slot;
+use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_service::node_groups::GroupRole;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::failure::Failure;
 
 use super::cluster::RedisClusterTopology;
 use super::command::is_keyword;
+use super::reply::request_error_reply;
 use super::session::RedisSession;
+
+const CHANNEL_COMMANDS: [&str; 5] = ["PUBLISH", "SPUBLISH", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"];
 
 impl RedisSession {
     /// Redirects a call with keys, if it has come to the wrong node. Any node runs a script without keys.
@@ -18,9 +22,13 @@ impl RedisSession {
         key.map_or(Ok(()), |key| self.check_slot_served(Slot::for_key_bytes(key), !call.is_write()))
     }
 
-    /// Redirects `WATCH`, or a command about a shard channel, if it has come to the wrong node.
+    /// Redirects or refuses `WATCH`, or a command about a channel, if it has come to the wrong node.
     pub(super) fn check_command_served(&self, args: &[Bytes]) -> Result<(), Failure> {
         let [name, first, ..] = args else { return Ok(()) };
+        // Such a node exchanges no messages with the others behind its load balancer.
+        if CHANNEL_COMMANDS.iter().any(|it| is_keyword(name, it)) && self.port.node.cluster_id().is_none() {
+            return Err(request_error_reply(&RequestError::NotApplied(RequestRefusal::NoCluster)));
+        }
         if !self.port.is_for_cluster_clients || self.needs_login() {
             return Ok(());
         }

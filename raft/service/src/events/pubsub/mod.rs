@@ -171,6 +171,8 @@ impl PubSubBroker {
             let message = PubSubMessage::new(to, channel, payload, registry.queued_bytes());
             relay.push(Some(&message), None, Instant::now(), &peers);
             registry.deliver(&message, recipients);
+        } else {
+            relay.note_published(Instant::now());
         }
         self.await_arrival(local, counts_peers)
     }

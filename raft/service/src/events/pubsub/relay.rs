@@ -93,6 +93,8 @@ impl PendingPublishReply {
 #[derive(Debug, Default)]
 pub(super) struct PubSubRelay {
     queues: Mutex<BTreeMap<NodeId, RelayQueue>>,
+    /// When this node last published a message.
+    published_at: Mutex<Option<Instant>>,
     /// Notified when there is something to send.
     filled: Notify,
     /// Notified when a queue has space again.
@@ -240,7 +242,7 @@ impl PubSubRelay {
     ) {
         let mut queues = self.queues.lock();
         for peer in peers {
-            let queue = queues.entry(peer.node_id()).or_default();
+            let queue = self.queue_of(&mut queues, peer);
             queue.is_connected = peer.is_connected();
             queue.is_stuck |= !queue.is_connected;
             if queue.is_stuck && queue.is_full() {
@@ -250,8 +252,22 @@ impl PubSubRelay {
             queue.bytes += queued.bytes();
             queue.messages.push_back(queued);
         }
+        if message.is_some() {
+            self.note_published(published_at);
+        }
         drop(queues);
         self.filled.notify_one();
+    }
+
+    pub(super) fn note_published(&self, at: Instant) {
+        let mut last = self.published_at.lock();
+        *last = last.max(Some(at));
+    }
+
+    /// A peer that is new to this node has missed all messages so far, although it may have had subscribers.
+    fn queue_of<'a>(&self, queues: &'a mut BTreeMap<NodeId, RelayQueue>, peer: &PeerHandle) -> &'a mut RelayQueue {
+        let new = || RelayQueue { lost_at: *self.published_at.lock(), ..RelayQueue::default() };
+        queues.entry(peer.node_id()).or_insert_with(new)
     }
 
     /// Has `reply` wait for the last message of each peer that responds.
@@ -276,12 +292,12 @@ impl PubSubRelay {
         self.queues.lock().values().all(is_done)
     }
 
-    /// Has the peers drop the subscribers that they had at `lost_at`.
-    pub(super) fn report_loss(&self, lost_at: Instant, peers: &[PeerHandle]) {
+    /// Has the peers drop the subscribers that they had at `lost_at`, and new peers those that have missed a message.
+    pub(super) fn report_loss(&self, lost_at: Option<Instant>, peers: &[PeerHandle]) {
         let mut queues = self.queues.lock();
         for peer in peers {
-            let queue = queues.entry(peer.node_id()).or_default();
-            queue.lost_at = queue.lost_at.max(Some(lost_at));
+            let queue = self.queue_of(&mut queues, peer);
+            queue.lost_at = queue.lost_at.max(lost_at);
         }
         self.filled.notify_one();
     }

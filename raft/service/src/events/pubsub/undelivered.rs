@@ -71,12 +71,13 @@ pub(super) async fn run_mark_upkeep(channels: &PubSubBroker) {
         while !channels.numbers_messages() || transport.peers().is_empty() {
             sleep(UPKEEP_INTERVAL / 10).await;
         }
-        channels.relay.report_loss(lost_at, &transport.peers());
+        channels.relay.report_loss(Some(lost_at), &transport.peers());
     }
     let mut unreachable = BTreeMap::new();
     loop {
         sleep(UPKEEP_INTERVAL).await;
         let transport = channels.ctx.transport();
+        channels.relay.report_loss(None, &transport.peers());
         let is_lost =
             |(node, since): (&NodeId, &Instant)| transport.peer(*node).is_none() && FAREWELL_TIME_MAX < since.elapsed();
         if unreachable.iter().any(is_lost) {

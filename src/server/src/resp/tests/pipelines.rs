@@ -192,7 +192,7 @@ fn large_multi_slot_commands_are_atomic_per_slot() {
 #[test]
 fn retry_codes_are_sent_only_if_no_write_could_repeat() {
     steadfast_sim::simulate(7, async {
-        // It belongs to no cluster, so it refuses keys at once; but it can publish.
+        // It belongs to no cluster, so it refuses keys and channels at once; but it can disconnect a client.
         let node = start_node(ClusterToken::default()).await;
         let settings = RedisPortSettings {
             is_for_cluster_clients: false,
@@ -209,15 +209,16 @@ fn retry_codes_are_sent_only_if_no_write_could_repeat() {
         for (pipeline, expected) in [
             ("SCAN 0\r\n", &["-CLUSTERDOWN"][..]),
             ("GET a\r\nINCR b\r\nPING\r\n", &["-CLUSTERDOWN", "-CLUSTERDOWN"]),
-            ("GET a\r\nPUBLISH news 1\r\n", &["-NOTAPPLIED"]),
-            ("PUBLISH news 1\r\nGET a\r\n", &["-NOTAPPLIED"]),
+            ("SUBSCRIBE news\r\nPUBLISH news 1\r\n", &["-CLUSTERDOWN", "-CLUSTERDOWN"]),
+            ("GET a\r\nCLIENT KILL ID 99\r\n", &["-NOTAPPLIED"]),
+            ("CLIENT KILL ID 99\r\nGET a\r\n", &["-NOTAPPLIED"]),
             ("MULTI\r\nINCR b\r\nEXEC\r\n", &["-CLUSTERDOWN"]),
         ] {
             assert_eq!(codes(client.run_encoded(pipeline).await), expected, "{pipeline}");
         }
         // The rest of a pipeline is late, or has arrived in part.
         for (start, pause_ms, rest) in
-            [("SCAN 0\r\n", 100, "PUBLISH news 1\r\n"), ("SCAN 0\r\nPUB", 9_000, "LISH news 1\r\n")]
+            [("SCAN 0\r\n", 100, "CLIENT KILL ID 99\r\n"), ("SCAN 0\r\nCLI", 9_000, "ENT KILL ID 99\r\n")]
         {
             client.send(start).await;
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
