@@ -78,7 +78,7 @@ metadata:
   name: steadfast
   labels: {"app":"steadfast","app.kubernetes.io/instance":"steadfast","app.kubernetes.io/name":"steadfast"}
   annotations:
-    checksum/pod-template: "7ac0a3d7684b2f07cd50209cab688eb1cd1a2c105946e104cd13a23c3cdab7fa"
+    checksum/pod-template: "745886ccb0906f5106dc908602f571aa5131a29a08026f96ca822efb23a2f3bf"
 spec:
   serviceName: steadfast-nodes
   replicas: 3
@@ -106,7 +106,7 @@ spec:
       # The preStop hook could not kill a node that is PID 1.
       shareProcessNamespace: true
       # The longest wait in that hook. A node itself stops within seconds.
-      terminationGracePeriodSeconds: 604800
+      terminationGracePeriodSeconds: 3600
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:

@@ -44,6 +44,7 @@ mod doctor;
 mod documents;
 mod events;
 mod formation;
+mod halts;
 mod harness;
 mod http;
 mod input;

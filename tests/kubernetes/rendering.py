@@ -137,7 +137,7 @@ class Checks:
             del objects["Service/shop-ready"]
             pod = pods(objects)["StatefulSet/shop"]["spec"]
             [it] = pod["containers"]
-            assert pod["terminationGracePeriodSeconds"] == 7 * 24 * 3600 and pod.pop("shareProcessNamespace")
+            assert pod["terminationGracePeriodSeconds"] == 3600 and pod.pop("shareProcessNamespace")
             it["lifecycle"]["preStop"]["exec"]["command"] = ["sleep", "3"]
             for probe in "startupProbe", "livenessProbe":
                 pod["terminationGracePeriodSeconds"] = it[probe].pop("terminationGracePeriodSeconds")

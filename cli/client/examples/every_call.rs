@@ -199,6 +199,10 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     for job in client.jobs().await?.jobs.iter().filter(|it| it.place == "an example") {
         client.retire_job(job.id).await?;
     }
+    println!(
+        "{:?}",
+        client.reserve_stop(&steadfast_client::api::health::StopRequest { node: 1, beside: vec![] }).await?
+    );
     println!("a backup of {} bytes, at release {}", file.len(), client.finish_upgrade().await?.release);
 
     let hash = client.shard_hash(endpoint, 1).await?;

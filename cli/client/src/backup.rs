@@ -14,6 +14,7 @@ use crate::api::backup::{
     FINISH_RESTORE_PATH, FOLLOW_PATH, FinishRestoreRequest, KEY_SIZES_PATH, KeySizes, KeySizesRequest, NextMarkRequest,
     RestoreTarget, START_RESTORE_PATH, STORED_PATH, StartRestoreRequest, StartedRestore, StoredBackup,
 };
+use crate::api::health::{StopRequest, StopView};
 use crate::api::jobs::{self, JobReportRequest, JobsView};
 use crate::api::moves::{self, CheckMoveRequest, MoveTarget};
 use crate::api::routing::{Node, Routing};
@@ -77,6 +78,11 @@ impl Client {
     /// Makes the cluster forget a job, until that reports again. Returns the others.
     pub async fn retire_job(&self, id: u64) -> Result<JobsView, ClientError> {
         self.send(ApiRequest::new(Method::DELETE, format!("{}/{id}", jobs::PATH))).await?.parse_json(true)
+    }
+
+    /// Reserves a node's stop, unless a node has a reservation that the request does not name. Idempotent.
+    pub async fn reserve_stop(&self, request: &StopRequest) -> Result<StopView, ClientError> {
+        self.send(ApiRequest::post_json("/v1/cluster/stops".to_owned(), request)).await?.parse_json(true)
     }
 
     /// Asks how the clients of a Redis would find the cluster.

@@ -69,6 +69,9 @@ pub struct BackupFlags {
     /// Read the data directory of a stopped node; repeat for other nodes of the cluster
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
+
+    #[command(flatten)]
+    stop_before: steadfast_cli::command::stop_before::StopBeforeFlag,
 }
 
 /// Checks a backup on its way out.
@@ -104,7 +107,7 @@ impl BackupFlags {
             });
             (backup, None, jobs.ok())
         } else {
-            let cluster = StoppedCluster::open(&self.data)?;
+            let cluster = StoppedCluster::open(&self.data, &self.stop_before)?;
             let (backup, sources) = back_up_directories(&cluster, writer)?;
             (backup, Some(sources), Some(jobs_of_stopped(&cluster)))
         };

@@ -19,7 +19,7 @@ use super::stopped::StoppedCluster;
 const BUFFER_BYTES: usize = 1 << 20;
 
 pub(crate) fn export_offline(export: &ExportCliArgs, db: Option<u8>) -> Result<CliCommandResult, CliError> {
-    let cluster = StoppedCluster::open(&export.data)?;
+    let cluster = StoppedCluster::open(&export.data, &export.stop_before)?;
     let mut done = OfflineExportSummary::default();
     export.write_output(|out| {
         let out = BufWriter::with_capacity(BUFFER_BYTES, out);

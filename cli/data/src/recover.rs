@@ -48,7 +48,7 @@ pub(crate) async fn recover(args: &RecoverCliArgs, globals: &GlobalCliOptions) -
     let configured = configured_memory_max(args.config.clone(), read_container_limit(data))
         .map_err(|error| CliError::usage(error.to_string(), "fix that setting, then repeat the command"))?;
     let memory_bytes_max = configured.or_else(|| read_memory_max(data));
-    let cluster = StoppedCluster::open(&args.data)?;
+    let cluster = StoppedCluster::open(&args.data, &args.stop_before)?;
     let (mut meta, old) = (cluster.require_meta()?.clone(), cluster.first_node());
     let old_map = Arc::clone(meta.cluster_map());
     let client = globals.build_client()?;

@@ -12,8 +12,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use steadfast_cli::command::CliError;
+use steadfast_cli::command::stop_before::StopBeforeFlag;
 use steadfast_cli::output::offline_export::{
-    DamagedLog, OfflineExportSummary, OfflineShardSummary, ShardBeforeDamage, UnexportedShard,
+    DamagedLog, LeftOutWrite, OfflineExportSummary, OfflineShardSummary, ShardBeforeDamage, UnexportedShard,
 };
 use steadfast_codec::types::{GroupId, ShardId, SlotMapEpoch};
 use steadfast_io::transport::hello::MemberId;
@@ -33,15 +34,31 @@ pub(super) struct StoppedCluster {
     pub(super) meta: Option<ShardStateMachine>,
     /// How many entries of shard 0 a damaged log has lost.
     meta_lost_entries: u64,
+    meta_left_out: Vec<LeftOutWrite>,
     /// The direct commits that each home has decided, of the homes that have been read for that.
     direct_decisions: RefCell<BTreeMap<ShardId, BTreeSet<DirectCommitId>>>,
     /// A temporary directory for copies of snapshots.
     _scratch: TempDir,
 }
 
+fn left_out_of(shard: ShardId, read: &OfflineReplica) -> impl Iterator<Item = LeftOutWrite> {
+    read.left_out.iter().map(move |write| LeftOutWrite {
+        shard: shard.0,
+        entry: write.entry,
+        command: write.command,
+        db: write.db,
+        keys: write.keys.iter().map(|key| key.escape_ascii().to_string()).collect(),
+        committed: read.committed.is_some_and(|last| write.entry <= last.index),
+    })
+}
+
 impl StoppedCluster {
     /// `paths` must not be empty.
-    pub(super) fn open(paths: &[PathBuf]) -> Result<Self, CliError> {
+    pub(super) fn open(paths: &[PathBuf], stop_before: &StopBeforeFlag) -> Result<Self, CliError> {
+        let stops = BTreeMap::from_iter(stop_before.entries.iter().map(|(shard, entry)| (ShardId(*shard), *entry)));
+        if stops.len() < stop_before.entries.len() {
+            return Err(CliError::usage("--stop-before names a shard twice", "name only its earliest entry"));
+        }
         let scratch =
             tempfile::Builder::new().prefix("steadfast-").permissions(PermissionsExt::from_mode(0o700)).tempdir();
         let scratch = scratch.map_err(|error| {
@@ -49,7 +66,7 @@ impl StoppedCluster {
             CliError::usage(format!("cannot create a temporary directory: {error}"), advice)
         })?;
         let unreadable = |error: NodeStartError| CliError::usage(error.0, "");
-        let nodes = paths.iter().map(|path| OfflineDataDirectory::open(path, scratch.path()));
+        let nodes = paths.iter().map(|path| OfflineDataDirectory::open(path, scratch.path(), stops.clone()));
         let nodes = nodes.collect::<Result<Vec<_>, _>>().map_err(unreadable)?;
         if let Some(other) = nodes.iter().find(|it| it.member().cluster != nodes[0].member().cluster) {
             let (first, other) = (nodes[0].path().display(), other.path().display());
@@ -59,8 +76,13 @@ impl StoppedCluster {
             ));
         }
         let found = most_advanced_replicas(&nodes).map_err(unreadable)?;
+        if let Some(shard) = stops.keys().find(|shard| !found.contains_key(shard)) {
+            let advice = "give --stop-before the entry that the node has named";
+            return Err(CliError::usage(format!("these directories have no shard {shard}"), advice));
+        }
         let meta = found.get(&ShardId::META).copied();
         let meta = meta.map(|(group, node)| node.read_replica(group)).transpose().map_err(unreadable)?;
+        let meta_left_out = meta.iter().flatten().flat_map(|read| left_out_of(ShardId::META, read)).collect();
         let (mut meta, lost) = meta.flatten().map(|read| (read.content.state, read.lost)).unzip();
         if let Some(meta) = &mut meta {
             // A child is begun only once that is decided, whether or not this copy of shard 0 has heard of it.
@@ -71,7 +93,7 @@ impl StoppedCluster {
         }
         let meta_lost_entries = lost.unwrap_or(0);
         let direct_decisions = RefCell::default();
-        Ok(Self { nodes, meta, meta_lost_entries, direct_decisions, _scratch: scratch })
+        Ok(Self { nodes, meta, meta_lost_entries, meta_left_out, direct_decisions, _scratch: scratch })
     }
 
     pub(super) fn first_node(&self) -> MemberId {
@@ -94,7 +116,7 @@ impl StoppedCluster {
         let map: Arc<ClusterMap> = self.meta.as_ref().map(|meta| Arc::clone(meta.cluster_map())).unwrap_or_default();
         let unmapped =
             found.keys().copied().filter(|shard| map.running_shard(*shard).is_none() && !map.is_past_shard(*shard));
-        let mut summary = OfflineExportSummary::default();
+        let mut summary = OfflineExportSummary { left_out: self.meta_left_out.clone(), ..Default::default() };
         let mut lost_entries = BTreeMap::from([(ShardId::META, self.meta_lost_entries)]);
         for shard in map.shards_in_backup_order().into_iter().chain(unmapped).filter(|shard| *shard != ShardId::META) {
             let Some((mut read, node)) =
@@ -109,6 +131,7 @@ impl StoppedCluster {
             }
             self.finish_direct_parts(&mut read.content.state).map_err(io::Error::other)?;
             lost_entries.insert(shard, read.lost);
+            summary.left_out.extend(left_out_of(shard, &read));
             let as_of_ms = read.content.state.now().0;
             let keys = visit(shard, read.content.state)?;
             summary.keys += keys;

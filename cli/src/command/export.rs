@@ -66,6 +66,9 @@ pub struct ExportCliArgs {
     #[arg(long, value_name = "DIR", conflicts_with = "resume")]
     pub data: Vec<PathBuf>,
 
+    #[command(flatten)]
+    pub stop_before: super::stop_before::StopBeforeFlag,
+
     /// Export the keys that this user may read, even if the prefix may have others
     #[arg(long, conflicts_with = "data")]
     partial: bool,

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use steadfast_client::api::health::{ClusterReport, ClusterWaitGoal, NodeSummary, survey_until_settled};
+use steadfast_client::api::health::{
+    ClusterReport, ClusterWaitGoal, NodeSummary, StopRequest, StopView, survey_until_settled,
+};
+use steadfast_client::api::problem::code;
 use steadfast_client::{Client, ClientError};
 use steadfast_codec::types::ReleaseVersion;
 use tokio::time::{Instant, sleep};
@@ -20,8 +23,9 @@ Examples:
   steadfast node may-stop db2.example:7401 --wait 10m
   steadfast node may-stop 3 2 1                  before a rolling restart in this order
 
-Exits with 0 for yes, and with 9 for no. Several nodes are judged in turn, each as if those before
-it had come back. The answer reserves nothing, so let only one script stop nodes at a time.";
+Exits with 0 for yes, and with 9 for no. A yes for one node reserves its stop for 30 s, or until it
+has started again: meanwhile it counts as stopped. That needs an administrator. Several nodes are
+judged in turn, each as if those before it had come back, and nothing is reserved.";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// For how long a cluster must not serve to count as broken, as far as `--wait` lasts. An election, a quick restart or a
@@ -45,19 +49,25 @@ pub struct MayStopArgs {
 
 impl MayStopArgs {
     pub(super) async fn run(self, client: &Client) -> Result<CliCommandResult, CliError> {
-        self.answer(|| survey_until_settled(move || survey_cluster(client))).await
+        let reserve = |request| async move { client.reserve_stop(&request).await };
+        self.answer(|| survey_until_settled(move || survey_cluster(client)), reserve).await
     }
 
-    async fn answer<F>(&self, mut survey: impl FnMut() -> F) -> Result<CliCommandResult, CliError>
+    async fn answer<F, R>(
+        &self,
+        mut survey: impl FnMut() -> F,
+        reserve: impl Fn(StopRequest) -> R,
+    ) -> Result<CliCommandResult, CliError>
     where
         F: Future<Output = Result<ClusterReport, ClientError>>,
+        R: Future<Output = Result<StopView, ClientError>>,
     {
         let (wait, began) = (self.wait.unwrap_or_default(), Instant::now());
         let mut served_at = began;
         loop {
             let (why, is_broken) = match survey().await {
                 Ok(report) if report.meets_goal(ClusterWaitGoal::Leader) && report.nodes.iter().any(|it| it.well) => {
-                    match self.judge(&report) {
+                    match self.judge_and_reserve(report, &reserve).await {
                         Err(CliError::MayNotStop { why }) => (why, false),
                         answer => return answer,
                     }
@@ -79,7 +89,35 @@ impl MayStopArgs {
         }
     }
 
-    /// Judges a cluster that serves.
+    /// Judges a cluster that serves, again and again until it has counted all nodes whose stops are reserved.
+    async fn judge_and_reserve<R: Future<Output = Result<StopView, ClientError>>>(
+        &self,
+        mut report: ClusterReport,
+        reserve: impl Fn(StopRequest) -> R,
+    ) -> Result<CliCommandResult, CliError> {
+        let mut beside = Vec::new();
+        loop {
+            let answer = self.judge(&report)?;
+            let (&[node], [_]) = (&self.members(&report)?[..], &self.nodes[..]) else { return Ok(answer) };
+            match reserve(StopRequest { node, beside: beside.clone() }).await {
+                Ok(view) if view.reserved => return Ok(answer),
+                Ok(view) => beside.extend(view.stopping),
+                Err(error) if error.has_code(code::OLD_RELEASE) || error.has_code(code::NO_SUCH_ROUTE) => {
+                    return Ok(yes(
+                        "each shard keeps its majority; until the upgrade is finished, nothing is reserved".into(),
+                    ));
+                }
+                Err(error) if error.has_code(code::FORBIDDEN) => return Err(error.into()),
+                Err(error) => {
+                    return Err(CliError::MayNotStop { why: format!("the stop of n{node} is not reserved: {error}") });
+                }
+            }
+            for other in report.nodes.iter_mut().filter(|it| it.well && beside.contains(&it.id)) {
+                (other.well, other.state) = (false, "about to stop".to_owned());
+            }
+        }
+    }
+
     fn judge(&self, report: &ClusterReport) -> Result<CliCommandResult, CliError> {
         let (members, mut back) = (self.members(report)?, Vec::new());
         check_releases(report, &members)?;
@@ -179,7 +217,9 @@ mod tests {
         for (wait, waited) in [(None, Duration::ZERO), (Some(short), short), (Some(9 * short), BROKEN_TIME_MIN)] {
             let (args, began) =
                 (MayStopArgs { nodes: vec!["1".to_owned()], wait, unless_broken: true }, Instant::now());
-            assert!(args.answer(|| ready(Ok(ClusterReport::default()))).await.is_ok());
+            assert!(
+                args.answer(|| ready(Ok(ClusterReport::default())), |_| ready(Ok(StopView::default()))).await.is_ok()
+            );
             assert!((waited..waited + POLL_INTERVAL).contains(&began.elapsed()), "{wait:?}");
         }
     }

@@ -37,6 +37,7 @@ mod session;
 mod shard;
 mod signals;
 pub mod stderr;
+pub mod stop_before;
 mod supervise;
 mod text;
 pub mod tool;

@@ -24,6 +24,30 @@ pub struct OfflineExportSummary {
     pub missing: Vec<UnexportedShard>,
     /// The logs that were read although they are damaged.
     pub damaged_logs: Vec<DamagedLog>,
+    /// The writes that `--stop-before` has left out, in the order of each shard's log.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<LeftOutWrite>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct LeftOutWrite {
+    pub shard: u32,
+    pub entry: u64,
+    pub command: &'static str,
+    pub db: u8,
+    /// The keys that the write names, with all but printable ASCII escaped.
+    pub keys: Vec<String>,
+    /// Whether the replica knew the write to be committed.
+    pub committed: bool,
+}
+
+impl LeftOutWrite {
+    fn describe(&self) -> String {
+        let Self { shard, entry, command, db, keys, committed } = self;
+        let keys = String::from_iter(keys.iter().map(|key| format!(" \"{key}\"")));
+        let db = if *db == 0 { String::new() } else { format!(" in database {db}") };
+        format!("  s{shard}:{entry} {command}{keys}{db}{}", if *committed { ", committed" } else { "" })
+    }
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -112,7 +136,11 @@ impl OfflineExportSummary {
     pub(super) fn damage_warnings(&self) -> impl Iterator<Item = String> {
         let snapshots = self.shards.iter().flat_map(|shard| &shard.damaged);
         let snapshots = snapshots.map(|what| format!("warning: {what}; older data was used instead"));
-        snapshots.chain(self.damaged_logs.iter().map(DamagedLog::describe))
+        let heading =
+            "--stop-before LEAVES OUT these writes, which were acknowledged if their leader got past that entry:";
+        let left_out = self.left_out.first().map(|_| heading.to_owned()).into_iter();
+        let left_out = left_out.chain(self.left_out.iter().map(LeftOutWrite::describe));
+        snapshots.chain(self.damaged_logs.iter().map(DamagedLog::describe)).chain(left_out)
     }
 
     pub(super) fn describe_reach(&self) -> String {

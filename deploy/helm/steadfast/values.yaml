@@ -85,8 +85,9 @@ securityContext: {}
 startupProbe: {}
 livenessProbe: {}
 readinessProbe: {}
-# For how long a pod that has been deleted keeps running if a majority needs its node: a week.
-terminationGracePeriodSeconds: 604800
+# For how long a pod that has been deleted keeps running if a majority needs its node: an hour. Karpenter deletes a pod
+# without asking its disruption budget once this no longer fits into the time that its machine has left.
+terminationGracePeriodSeconds: 3600
 # For the nodes' pods, as in a pod's spec, such as for an audit log.
 extraVolumes: []
 extraVolumeMounts: []

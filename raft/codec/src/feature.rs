@@ -35,6 +35,10 @@ macro_rules! features {
 features! {
     /// A new cluster's claims and first map say that its shards are automatic.
     AutoShardsAtBootstrap: V0_7,
+    /// Several keys of one slot can be read in one request.
+    KeysOfSlot: V0_7,
+    /// Nodes measure their links, and tell each other the rates.
+    LinkRates: V0_7,
     /// A listing can leave out ephemeral keys.
     ListsOfLastingKeys: V0_7,
     /// Entries hold the messages of scripts and transactions.
@@ -47,6 +51,10 @@ features! {
     NamespacesInAllDatabases: V0_7,
     /// Published messages are numbered, so that they can be sent to a node again.
     NumberedMessages: V0_7,
+    /// A write can be refused for the memory that it takes while it runs.
+    RequestBudgets: V0_7,
+    /// The cluster map says which nodes were told that they may stop.
+    StopReservations: V0_7,
 }
 
 impl ReleaseVersion {

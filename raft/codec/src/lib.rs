@@ -1,5 +1,5 @@
 //! The binary encoding shared by the log, the peer protocol, snapshots and a node's small files. The crate also has the ids,
-//! the limits, and the table of which release brought each [`Feature`].
+//! the limits, the [budget] of requests, and the table of which release brought each [`Feature`].
 //!
 //! A type with a byte representation implements [`Encode`] and [`Decode`], usually through one
 //! [`layout!`] that lists its fields in order. A field is encoded as its type says, unless the layout
@@ -18,6 +18,7 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+pub mod budget;
 mod collect;
 mod feature;
 mod formats;

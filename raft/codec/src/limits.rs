@@ -173,6 +173,10 @@ pub const QUICK_BYTES_MAX: usize = 1 << 18;
 /// Most steps of writes while blocking others, at a microsecond or two each: 20 ms or so. An entry that may take more is
 /// applied to a copy of the state, on a thread of its own.
 pub const QUICK_STEPS_MAX: u64 = 1 << 14;
+/// The most steps of a trial that runs on the caller's thread, and without a budget.
+pub const QUICK_TRIAL_STEPS_MAX: u64 = QUICK_STEPS_MAX / 8;
+/// The most bytes that one estimated step of a write stores or copies.
+pub const STEP_BYTES_MAX: u64 = 4 << 10;
 /// Most steps that small commands add up to in one entry, which leaves some for expiry and eviction. On the copy of a
 /// large shard, each of their keys would copy a leaf of the tree.
 pub const GATHERED_STEPS_MAX: u64 = QUICK_STEPS_MAX / 2;

@@ -111,6 +111,66 @@ function string.gsub(s, p, by, max)
     return result, count
 end
 
+-- Lua's own table functions loop where no hook interrupts them. A table with holes can have a length of a billion.
+local insert, remove, sort, foreach, foreachi = table.insert, table.remove, table.sort, table.foreach, table.foreachi
+local getfenv, rawget, rawset, select, tonumber, OURS = getfenv, rawget, rawset, select, tonumber, _G
+local QUICK_MOVES_MAX = 2 ^ 20
+
+-- Returns the position from which Lua would move too many items at once, if it would.
+local function far_position(list, at)
+    at = type(list) == "table" and tonumber(at)
+    if at and not (-2 ^ 31 <= at and at < 2 ^ 31) then
+        base_error("bad argument #2 (position out of bounds)", 3)
+    end
+    return at and QUICK_MOVES_MAX < #list - at and math.modf(at)
+end
+
+function table.insert(...)
+    local at = select("#", ...) == 3 and far_position(...)
+    if not at then
+        return insert(...)
+    end
+    local list, _, value = ...
+    for place = #list, at, -1 do
+        rawset(list, place + 1, rawget(list, place))
+    end
+    rawset(list, at, value)
+end
+
+function table.remove(list, at)
+    local from = at and far_position(list, at)
+    if not from or from < 1 then
+        return remove(list, at)
+    end
+    local removed, last = rawget(list, from), #list
+    for place = from, last - 1 do
+        rawset(list, place, rawget(list, place + 1))
+    end
+    rawset(list, last, nil)
+    return removed
+end
+
+-- A function that no script has written may run no Lua code.
+local function interruptible(f)
+    return type(f) == "function" and getfenv(f) == OURS and function(a, b) return f(a, b) end or f
+end
+
+local function is_less(a, b)
+    return a < b
+end
+
+function table.sort(list, order)
+    return sort(list, order == nil and is_less or interruptible(order))
+end
+
+function table.foreach(list, f)
+    return foreach(list, interruptible(f))
+end
+
+function table.foreachi(list, f)
+    return foreachi(list, interruptible(f))
+end
+
 math.random, math.randomseed = native.random, native.randomseed
 
 local world = {

@@ -250,6 +250,35 @@ fn infinite_loops_time_out() {
     assert_eval("return 'and others run'", "and others run");
 }
 
+#[test]
+fn table_functions_end_at_the_timeout() {
+    let over = "ERR the script ran for more than 500 ms (script_timeout_ms) and was ended; nothing was changed";
+    let with_holes = "local t = {} for n = 30, 0, -1 do t[2 ^ n] = n end assert(#t == 2 ^ 30)";
+    for text in [
+        "table.insert({}, -2e9, 'x')".to_owned(),
+        "table.insert({}, '-2000000000', 'x')".to_owned(),
+        format!("{with_holes} table.insert(t, 1, 'x')"),
+        format!("{with_holes} table.remove(t, 1)"),
+        format!("{with_holes} table.foreachi(t, select('#') == 0 and redis.set_repl)"),
+        "local t, s = {}, ('x'):rep(1e5) for n = 1, 1e6 do t[n] = s end table.sort(t)".to_owned(),
+    ] {
+        let began = time::thread_cpu_time();
+        assert_eval(&text, over);
+        assert!(time::thread_cpu_time() < began + Duration::from_secs(2), "{text}");
+    }
+}
+
+#[test]
+fn table_functions_work_as_in_lua() {
+    let list =
+        |steps: &str, expected| assert_eval(&format!("local t = {{3, 1, 2}} {steps} return table.concat(t)"), expected);
+    list("table.insert(t, 4) table.insert(t, 1, 5)", "53124");
+    list("t[4] = table.remove(t, 1) .. table.remove(t) t[2] = table.remove({}) or t[4] t[4] = nil", "132");
+    list("table.sort(t)", "123");
+    list("table.sort(t, function(a, b) return b < a end)", "321");
+    list("table.foreachi(t, function(at, it) t[at] = it + 1 end)", "423");
+}
+
 /// Stock Lua takes over ten seconds for these, since it hashes none of the bytes in which they differ.
 #[test]
 fn similar_long_strings_take_linear_time() {

@@ -18,7 +18,7 @@ use steadfast_io::transport::exchange::{LeaderEligibility, PeerStatusMessage};
 use steadfast_io::transport::frame::{PeerRefusalReason as Reason, PeerRequestKind as Kind, PeerRequestRefusal};
 use steadfast_io::transport::{IncomingPeerRequest, TransportCallbacks};
 use steadfast_io::wal::WalReservation;
-use steadfast_raft::node::fitness::PING;
+use steadfast_raft::node::fitness::{LINK_RATE, PING};
 use steadfast_raft::node::leaders::transfer::OPERATOR_TRANSFER;
 use steadfast_raft::node::replicas::children::CHILD_PROGRESS;
 use steadfast_raft::node::replicas::memory::{KEY_USES, MEMORY_BUDGET};
@@ -123,6 +123,10 @@ impl NodeInner {
                 CONFIRM_LEADERSHIP.serve(body, move |questions| ready(Ok(self.router.confirm_leadership(&questions))))
             }
             Kind::Ping => PING.serve(body, move |()| ready(Ok(self.monitor.fitness.answer_ping()))),
+            Kind::LinkRate => LINK_RATE.serve(body, move |message| {
+                self.monitor.fitness.record_link_rate(from, &message);
+                ready(Ok(()))
+            }),
             Kind::OperatorTransfer => OPERATOR_TRANSFER
                 .serve(body, async move |request| Ok(self.leaders.handle_transfer(group, request).await)),
             Kind::Claim => CLAIM.serve(body, async move |claim| self.bootstrap.handle_claim(claim).await),

@@ -93,6 +93,11 @@ impl Node {
         self.with_modifiers(modifiers)
     }
 
+    /// Whether each write carries something of its own, such as an idempotency key.
+    pub fn has_modifiers(&self) -> bool {
+        self.modifiers.is_some()
+    }
+
     /// Returns the version and the text of the caller's note under a [key](IdempotencyKey::for_note). A note is an
     /// idempotency record in the shard of `slot`.
     pub fn read_note<'a>(

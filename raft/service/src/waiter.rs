@@ -126,6 +126,8 @@ pub(super) fn is_transient(error: &RequestError) -> bool {
             | RequestRefusal::DiskFull { .. }
             | RequestRefusal::MemoryFull { .. }
             | RequestRefusal::KeyFull { .. }
+            | RequestRefusal::OverBudget
+            | RequestRefusal::LeadersLost { .. }
             | RequestRefusal::TooLarge { .. }
             | RequestRefusal::Session(_)
             | RequestRefusal::Idempotency(_)

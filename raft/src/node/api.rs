@@ -114,6 +114,15 @@ pub enum RequestRefusal {
         /// How large a key may grow.
         bytes_max: u64,
     },
+    /// The write has exceeded its [budget](steadfast_codec::budget) in a trial.
+    #[error("{}", steadfast_state::limit::OVER_BUDGET.message())]
+    OverBudget,
+    /// A second leader was lost while it had the request. Within the router it stands for the first too.
+    #[error(
+        "two leaders, the last on {node}, were lost while they ran this request; it was not applied, and is not sent to \
+         a third, since it may be the cause; read their logs before you repeat it"
+    )]
+    LeadersLost { node: NodeId },
     /// The request or one of its values exceeds a setting, which the text names.
     #[error("{why}")]
     TooLarge { why: String },

@@ -149,7 +149,8 @@ impl StateMachineAdapter {
         let mut content: AppliedReplicaState = replica.read_content().clone();
         let (has_clients, time) = (responder.is_some(), Arc::clone(&self.time));
         let apply = move || {
-            let ApplyOutcome { replies, mut changes } = replica.apply_entry(&committed, &mut content);
+            let ApplyOutcome { replies, mut changes } =
+                replica.capacity.work_budgets().apply(|| replica.apply_entry(&committed, &mut content));
             if has_clients {
                 replica.note_changes_as_leader(&mut changes, &content.state);
             }

@@ -6,11 +6,13 @@ use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
 use rand::RngExt as _;
+use steadfast_codec::budget;
 use steadfast_codec::types::{Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
 use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
 use steadfast_state::failure::FailureKind;
 use steadfast_state::keyspace::lookups::{HitCounts, KeyLookups};
+use steadfast_state::limit::OVER_BUDGET;
 use steadfast_state::machine::{ShardStateMachine, SlotUnavailable, StoredKeyValue};
 use steadfast_sys::mutant::Mutant;
 use steadfast_sys::runtime;
@@ -159,17 +161,26 @@ impl ReadQuery for Vec<RedisCall> {
         let quick = {
             let (header, content) = shard.response_header_and_state();
             let state = locked.view(&content.state);
-            shard.inner.replica.run_reads(header, &state, self, (stamp(&state), context.with_quick_limits()))
+            let limits = (stamp(&state), context.with_quick_limits());
+            budget::run(|_| false, || shard.inner.replica.run_reads(header, &state, self, limits))
         };
-        let Ok(Ok((_, outputs))) = &quick else { return quick };
-        if outputs.first().is_some_and(|it| it.failed_with(FailureKind::TooManyVisits)) {
-            let (call, replica) = (self[0].clone(), Arc::clone(&shard.inner.replica));
-            let slow = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
-                replica.run_reads(header, &locked.view(state), &[call], (stamp, context))
-            });
-            return Box::pin(slow).await;
+        let is_slow =
+            |outputs: &[RedisReply]| outputs.first().is_some_and(|it| it.failed_with(FailureKind::TooManyVisits));
+        match quick {
+            Ok(Ok(Ok((_, outputs)))) if is_slow(&outputs) => {}
+            Ok(quick) => return quick,
+            Err(budget::OverBudget) => {}
         }
-        quick
+        let (call, replica) = (self[0].clone(), Arc::clone(&shard.inner.replica));
+        let slow = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
+            let read = || replica.run_reads(header.clone(), &locked.view(state), &[call], (stamp, context));
+            replica
+                .capacity
+                .work_budgets()
+                .try_work(read)
+                .unwrap_or_else(|_| Ok(Ok((header, vec![OVER_BUDGET.into()]))))
+        });
+        Box::pin(slow).await
     }
 }
 
@@ -364,7 +375,7 @@ impl SharedReplicaState {
     }
 }
 
-fn get_key(
+pub(super) fn get_key(
     mut header: ResponseHeader,
     state: &ShardStateMachine,
     key: &Key,

@@ -73,6 +73,8 @@ pub struct SharedReplicaState {
     pub(super) script_runner: ScriptRunner,
     /// For how long scripts have held up the writes of this replica, in all.
     pub(super) script_time: Mutex<Duration>,
+    /// When the scripts began that hold up its writes now.
+    pub(super) scripts_began_at: Mutex<Option<tokio::time::Instant>>,
     /// For `SCAN` in scripts.
     pub(super) cursors: Arc<ShardScanCursors>,
     recency: Mutex<KeyRecencyTable>,
@@ -157,6 +159,7 @@ impl SharedReplicaState {
             headroom: MemoryHeadroom::default(),
             script_runner: ScriptRunner::default(),
             script_time: Mutex::default(),
+            scripts_began_at: Mutex::default(),
             cursors: Arc::default(),
             recency: Mutex::default(),
             idle_times: Arc::default(),
@@ -216,7 +219,8 @@ impl SharedReplicaState {
         let journal = &mut *self.journal.lock();
         let Some(entry) = committed.command_batch() else { return content.apply_committed_entry(committed, None) };
         let marked_revision = self.marks.before_entry(journal, entry, &content.state);
-        let outcome = content.apply_committed_entry(committed, marked_revision);
+        let apply = || content.apply_committed_entry(committed, marked_revision);
+        let outcome = committed.named_if_halting(self.group.shard, apply);
         if let Some(useless) = self.marks.after_entry(journal, &outcome.changes, &content.state) {
             self.thread.drop_in_background(useless);
         }

@@ -40,6 +40,7 @@ pub mod condition;
 pub mod content;
 pub mod counts;
 pub mod election;
+pub mod halting;
 mod hashes;
 pub mod history;
 pub mod hits;

@@ -134,8 +134,10 @@ impl Shard {
     /// Answers a coordinator's request to the shard's copy named `token`, off the runtime. `None`: the copy is gone.
     pub(crate) async fn execute_in_workspace(&self, token: u64, request: Bytes) -> Option<Bytes> {
         let mut held = self.inner.workspaces.held.lock().remove(&token)?;
+        let budgets = self.inner.replica.capacity.work_budgets().clone();
         let run = move || {
-            let reply = held.workspace.handle_encoded(request).map_err(io::Error::other)?;
+            let reply = budgets.try_work(|| held.workspace.handle_encoded(request));
+            let reply = reply.or(Err(io::ErrorKind::OutOfMemory))?.map_err(io::Error::other)?;
             Ok::<_, io::Error>((held, reply))
         };
         let ran = self.inner.replica.blocking_thread().run(run).await;

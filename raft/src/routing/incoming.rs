@@ -31,6 +31,7 @@ use super::write::{ShardAdminCommandRequest, ShardWriteRequest};
 use crate::node::api::{ReadConsistency, UnknownOutcomeCause};
 use crate::node::elapsed_ms;
 use crate::replica::read::confirm::StoredVote;
+use crate::replica::read::keys::KeysOfSlot;
 
 /// A forwarded request's deadline, and the vote of its sender.
 type ServingTerms = (Instant, Option<StoredVote>);
@@ -38,6 +39,7 @@ type ServingTerms = (Instant, Option<StoredVote>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ForwardedRequest {
     Get(ReadRequest<Key>),
+    Keys(ReadRequest<KeysOfSlot>),
     Calls(ReadRequest<Vec<RedisCall>>),
     Sessions(ReadRequest<SessionQuery>),
     Write(WriteRequest),
@@ -63,6 +65,11 @@ impl ForwardedRequest {
         let wrong_kind = DecodeError::OutOfBounds { what: "kind of command" };
         let request = match input.read()? {
             request_tag::GET => Self::Get(ReadRequest::decode(&mut input, ByteSource::read)?),
+            request_tag::KEYS_OF_SLOT => Self::Keys(ReadRequest::decode(&mut input, |input| {
+                Some(input.read::<KeysOfSlot>()?)
+                    .filter(|it| !it.0.is_empty())
+                    .ok_or(DecodeError::OutOfBounds { what: "keys" })
+            })?),
             request_tag::CALLS => Self::Calls(ReadRequest::decode(&mut input, |input| CALLS.get(input))?),
             request_tag::SESSIONS => Self::Sessions(ReadRequest::decode(&mut input, ByteSource::read)?),
             request_tag::REQUEST_WRITE => match decode_known_command(&mut input)? {
@@ -103,7 +110,7 @@ impl ForwardedRequest {
     /// Returns the shard that the request names. `None`: the request is for the owner of its keys.
     fn shard(&self) -> Option<ShardId> {
         match self {
-            Self::Get(_) | Self::Calls(_) | Self::Sessions(_) | Self::Write(_) => None,
+            Self::Get(_) | Self::Keys(_) | Self::Calls(_) | Self::Sessions(_) | Self::Write(_) => None,
             Self::ShardWrite(ShardWriteRequest { shard, .. })
             | Self::Change(ShardAdminCommandRequest { shard, .. })
             | Self::Tagged(TaggedWrite { shard, .. })
@@ -146,6 +153,7 @@ impl RequestRouter {
             let terms = (Instant::now() + header.time_left.min(limits::TIMEOUT_MAX), header.sender_vote);
             let thread = match request {
                 ForwardedRequest::Get(_)
+                | ForwardedRequest::Keys(_)
                 | ForwardedRequest::Calls(_)
                 | ForwardedRequest::Sessions(_)
                 | ForwardedRequest::Scan(_) => runtime::current_thread(),
@@ -172,6 +180,7 @@ impl RequestRouter {
     async fn serve_forwarded(&self, group: GroupId, request: &ForwardedRequest, terms: ServingTerms) -> Bytes {
         match request {
             ForwardedRequest::Get(it) => self.serve_and_encode(group, it, terms).await,
+            ForwardedRequest::Keys(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
             ForwardedRequest::Calls(it) => self.serve_and_encode(group, it, terms).await,
             ForwardedRequest::Sessions(it) => Box::pin(self.serve_and_encode(group, it, terms)).await,
             ForwardedRequest::Write(it) => self.serve_and_encode(group, it, terms).await,

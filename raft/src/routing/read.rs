@@ -24,6 +24,7 @@ use crate::node::context::RoutingTable;
 use crate::replica::Shard;
 use crate::replica::lookup::{ReadQuery, ShardReadError};
 use crate::replica::read::confirm::StoredVote;
+use crate::replica::read::keys::KeysOfSlot;
 use crate::replica::read::stale::StalenessBounds;
 
 /// Reads a key, or runs read-only calls.
@@ -85,6 +86,21 @@ impl ReadQueryWireCodec for Key {
         let found = if input.starts_with(&[0]) { input.skip(1).map(|()| None) } else { input.read().map(Some) }?;
         let hits = HitCounts::of_one(found.is_some());
         Ok((found, hits))
+    }
+}
+
+impl ReadQueryWireCodec for KeysOfSlot {
+    const REQUEST_TAG: u8 = request_tag::KEYS_OF_SLOT;
+    const RESPONSE_TAG: u8 = response_tag::KEYS_OF_SLOT;
+
+    fn encode_body(found: &Vec<Option<FoundKey>>, hits: HitCounts, out: &mut impl ByteSink) {
+        hits.put(out);
+        LIST32.put(found, out);
+    }
+
+    fn decode_body(input: &mut Bytes) -> Result<(Vec<Option<FoundKey>>, HitCounts), DecodeError> {
+        let hits = input.read()?;
+        Ok((LIST32.get(input)?, hits))
     }
 }
 
@@ -189,6 +205,10 @@ impl<Q: ReadQueryWireCodec> ShardRequest for ReadRequest<Q> {
 
     fn sends_vote(&self) -> bool {
         true
+    }
+
+    fn may_harm_leader(&self) -> bool {
+        self.query.calls().iter().any(RedisCall::may_take_much_memory)
     }
 
     fn allows_any_replica(&self) -> bool {

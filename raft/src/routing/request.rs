@@ -70,6 +70,11 @@ pub trait ShardRequest: ShardCodec + Send + Sync + Sized {
     /// Whether the request may be sent again when its outcome is unknown: it only reads, or is idempotent.
     fn is_safe_to_resend(&self) -> bool;
 
+    /// Whether the request may be what ends a leader, so that it is sent to at most two.
+    fn may_harm_leader(&self) -> bool {
+        false
+    }
+
     /// Whether the request's sender may stop waiting for a node that no longer leads, without losing the outcome.
     fn can_be_abandoned(&self) -> bool {
         self.is_safe_to_resend()

@@ -37,7 +37,9 @@ use super::forward::request_tag;
 use super::request::{
     Attempt, AttemptResult, ServeAttemptError, ShardCall, ShardCodec, ShardDestination, ShardRequest,
 };
-use crate::node::api::{ForwardingMode, FreshnessGuarantee, RequestError, ShardResponse, WriteTimings};
+use crate::node::api::{
+    ForwardingMode, FreshnessGuarantee, RequestError, RequestRefusal, ShardResponse, UnknownOutcomeCause, WriteTimings,
+};
 use crate::replica::Shard;
 use crate::replica::outcomes::WriteOutcome;
 use crate::replica::write::tags::TermTag;
@@ -220,6 +222,9 @@ impl RequestRouter {
 
         match outcome {
             Some(WriteOutcome::Applied(response)) => Ok(response),
+            Some(WriteOutcome::NotApplied) if let UnknownOutcomeCause::ConnectionLost { node } = doubt => {
+                Err(RequestRefusal::LeadersLost { node }.into())
+            }
             Some(WriteOutcome::NotApplied) => Err(ServeAttemptError::Retry(None)),
             Some(WriteOutcome::Forgotten) => {
                 tracing::warn!(%shard, "no replica still has the result of a write that may have been applied");

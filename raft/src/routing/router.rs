@@ -11,6 +11,8 @@
 //! The local replica says who leads. Without one, or while it is [blocked](Shard::is_blocked), the shard's nodes are
 //! tried in turn.
 //!
+//! A request that may harm a leader is refused once two nodes have been lost while they had it.
+//!
 //! A leader whose disk is full refuses a write before it is proposed, and hands over. The write waits
 //! for the next leader, as long as a majority has room. At a full log it waits for a snapshot to make room.
 //!
@@ -75,6 +77,7 @@ impl RequestRouter {
         let mut tries = 0;
         let mut backoff = RetryBackoff::new();
         let mut full = DiskFullLeaders::default();
+        let mut lost_leaders = Vec::new();
         loop {
             // Look the shard up for each attempt: a split or merge may have come between.
             let target = self.resolve_target(request.destination());
@@ -100,7 +103,14 @@ impl RequestRouter {
             let named_leader = match request.attempt(self, attempt).await {
                 Ok(response) => return Ok(response),
                 Err(ServeAttemptError::Retry(leader)) => leader,
-                Err(ServeAttemptError::Failed(RequestError::Unknown(_))) if request.is_safe_to_resend() => {
+                Err(ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::LeadersLost { node }))) => {
+                    self.count_lost_leader(request, node, &mut lost_leaders)?;
+                    None
+                }
+                Err(ServeAttemptError::Failed(RequestError::Unknown(doubt))) if request.is_safe_to_resend() => {
+                    if let UnknownOutcomeCause::ConnectionLost { node } = doubt {
+                        self.count_lost_leader(request, node, &mut lost_leaders)?;
+                    }
                     target.group().and_then(|group| self.remote_leaders.recent_leader(group))
                 }
                 // These two stop short of the deadline, so that the client learns the true cause.
@@ -137,6 +147,21 @@ impl RequestRouter {
                 }
             }
         }
+    }
+
+    /// Records that the connection to `node` broke while it had the request. Fails if that may be the request's doing.
+    fn count_lost_leader(
+        &self,
+        request: &impl ShardRequest,
+        node: NodeId,
+        lost: &mut Vec<NodeId>,
+    ) -> Result<(), RequestError> {
+        if request.may_harm_leader() && lost.iter().any(|earlier| *earlier != node) {
+            tracing::warn!(%node, "a request has been at two leaders when they were lost, and is refused");
+            return Err(RequestError::NotApplied(RequestRefusal::LeadersLost { node }));
+        }
+        lost.push(node);
+        Ok(())
     }
 
     /// Records that the disk of `leader` is full. Returns whether another node may soon take the write.

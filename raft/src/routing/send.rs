@@ -16,6 +16,7 @@ use super::request::ShardCodec;
 use super::resend::OutcomeQuery;
 use super::write::{ShardAdminCommandRequest, ShardWriteRequest};
 use crate::node::api::{ForwardingMode, RequestError};
+use crate::replica::read::keys::KeysOfSlot;
 
 type PendingResponse<'a, R> = BoxFuture<'a, Result<<R as ShardCodec>::Response, RequestError>>;
 
@@ -50,6 +51,7 @@ routable! {
     QuotaLoanRequest,
     QuotaNeedsRequest,
     ReadRequest<Key>,
+    ReadRequest<KeysOfSlot>,
     ReadRequest<SessionQuery>,
     ReadRequest<Vec<RedisCall>>,
     ShardAdminCommandRequest,

@@ -82,6 +82,10 @@ impl ShardRequest for WriteRequest {
         self.is_read_only()
     }
 
+    fn may_harm_leader(&self) -> bool {
+        self.upload.is_some() || self.calls().any(|call| call.may_take_much_memory())
+    }
+
     async fn attempt(&self, router: &RequestRouter, attempt: Attempt<'_>) -> AttemptResult<Self::Response> {
         if attempt.can_tag() && !self.is_read_only() {
             router.attempt_tagged(self, attempt).await

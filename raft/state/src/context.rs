@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use steadfast_codec::limits;
+use steadfast_codec::{budget, limits};
 
 use crate::entry::call::RedisReply;
 use crate::entry::request::{Atomicity, BatchExecutionContext};
@@ -170,6 +170,7 @@ pub(crate) struct ItemVisitBudget<'a> {
 
 impl ItemVisitBudget<'_> {
     pub(crate) fn charge(&mut self, count: usize) -> Result<(), Failure> {
+        budget::check();
         self.left = self.left.checked_sub(count).ok_or(limit::TOO_MANY_VISITS)?;
         if let Some(taken) = self.taken {
             taken.set(taken.get() + count);
@@ -208,6 +209,7 @@ impl ReplyBudget {
     }
 
     pub(crate) fn charge_bytes(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {
+        budget::check();
         let bytes = if self.counts_memory { bytes.min(COPIED_BYTES_MAX) + ELEMENT_MEMORY_BYTES } else { bytes };
         self.left = self.left.checked_sub(bytes).ok_or_else(|| Failure::reply_too_large(instead))?;
         self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(limit::TOO_MANY_VISITS)?;

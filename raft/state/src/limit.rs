@@ -24,6 +24,12 @@ pub(crate) const VALUES_TOO_LARGE: Failure =
 pub const SCRIPT_REPLY_TOO_LARGE: Failure =
     Failure::from_static(FailureKind::ReplyTooLarge, "the answer of the script is too large");
 
+/// A read or a script has exceeded its [budget](steadfast_codec::budget).
+pub const OVER_BUDGET: Failure = Failure::from_static(
+    FailureKind::OutOfMemory,
+    "the command needs more memory while it runs than memory_limit has room for; nothing was changed, so work on less at once",
+);
+
 pub const NEEDS_FULL_RUN: Failure = Failure::from_static(FailureKind::Slow, "the script needs more time");
 pub(crate) const NEEDS_OTHER_SHARDS: Failure =
     Failure::from_static(FailureKind::OtherShards, "the script needs other shards");

@@ -16,6 +16,13 @@ compile_error!(
 
 pub const MUTANT_ENV_VAR: &str = "STEADFAST_MUTANT";
 
+/// Returns the key whose writes make a replica panic, for the drill of a cluster that halts. A release build has none.
+#[inline]
+pub fn key_of_planted_panic() -> Option<&'static [u8]> {
+    static KEY: std::sync::LazyLock<Option<String>> = std::sync::LazyLock::new(|| std::env::var("PLANT_PANIC_AT").ok());
+    if cfg!(debug_assertions) { KEY.as_deref().map(str::as_bytes) } else { None }
+}
+
 /// Defines the mutants with their names and what each does.
 macro_rules! mutants {
     ($($mutant:ident $name:literal $lie:literal)*) => {

@@ -1,7 +1,7 @@
 //! The memory allocator: mimalloc, for Rust's allocations only.
 //!
 //! A node's state is millions of small allocations, beside the large, short-lived ones of its log and snapshots.
-//! glibc keeps what those leave behind; mimalloc returns it.
+//! glibc keeps what those leave behind; mimalloc returns it. Each block is charged to its thread's [`budget`].
 //!
 //! Neither way that the `mimalloc` crate offers will do. As a replacement of `malloc`, it is called by preloaded
 //! libraries such as libfaketime before it is initialised, and crashes. Its global allocator always asks for an
@@ -17,6 +17,7 @@ use libmimalloc_sys::{
     mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_arena_purge_mult, mi_option_get,
     mi_option_purge_delay, mi_option_set, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
+use steadfast_codec::budget;
 use steadfast_sys::memory::SizeClass;
 
 /// The alignment that `mi_malloc` gives every block of at least this size.
@@ -56,7 +57,8 @@ pub(crate) fn allocation_count() -> u64 {
 }
 
 #[inline]
-fn count_allocation() {
+fn count_allocation(added_bytes: isize) {
+    budget::charge(added_bytes);
     #[cfg(test)]
     ALLOCATIONS.set(ALLOCATIONS.get() + 1);
 }
@@ -168,7 +170,7 @@ impl Mimalloc {
 unsafe impl GlobalAlloc for Mimalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count_allocation();
+        count_allocation(layout.size().cast_signed());
         if TRIMMED_BYTES.contains(&layout.size()) && is_release_prompt() {
             alloc_trimmed(layout)
         } else if is_naturally_aligned(layout.size(), layout.align()) {
@@ -180,7 +182,7 @@ unsafe impl GlobalAlloc for Mimalloc {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count_allocation();
+        count_allocation(layout.size().cast_signed());
         if SPARSE_BYTES_MIN <= layout.size() && is_release_prompt() {
             alloc_sparse(layout)
         } else if is_naturally_aligned(layout.size(), layout.align()) {
@@ -196,7 +198,7 @@ unsafe impl GlobalAlloc for Mimalloc {
         if size < layout.size() && SizeClass::of(size) != SizeClass::of(layout.size()) {
             return unsafe { self.move_to_smaller_block(block, layout, size) };
         }
-        count_allocation();
+        count_allocation(size.cast_signed() - layout.size().cast_signed());
         if is_naturally_aligned(size, layout.align()) {
             unsafe { mi_realloc(block.cast(), size).cast() }
         } else {
@@ -205,7 +207,8 @@ unsafe impl GlobalAlloc for Mimalloc {
     }
 
     #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, _layout: Layout) {
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        budget::charge(-layout.size().cast_signed());
         unsafe { mi_free(block.cast()) }
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn run_pipeline(client: &mut RedisTextClient, commands: &[Words]) {
 }
 
 /// Like [`run_pipeline`]. `None`: the node has closed the connection before the last reply.
-fn try_pipeline(client: &mut RedisTextClient, commands: &[Words]) -> Option<()> {
+pub(super) fn try_pipeline(client: &mut RedisTextClient, commands: &[Words]) -> Option<()> {
     client.set_reply_timeout(REPLY_TIMEOUT);
     client.send(&encode(commands));
     commands.iter().try_for_each(|_| client.skip_reply())

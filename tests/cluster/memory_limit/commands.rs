@@ -16,6 +16,8 @@ pub(super) type Words = Vec<String>;
 
 /// How often the words of a command are drawn until its parser takes them.
 const TRIES_MAX: usize = 300;
+/// A multiple of the words that any list of arguments repeats.
+const LIST_WORDS: usize = 240_000;
 /// A large collection has few, long items, so that an unoptimised build can copy it quickly.
 const ITEMS: usize = 100;
 const ITEM_BYTES: usize = 10_000;
@@ -53,7 +55,9 @@ pub(super) fn store_originals() -> Vec<Words> {
 /// A command and a type. Its calls differ in their keys and options.
 pub(super) struct Amplifier {
     pub(super) spec: &'static CommandSpec,
-    kind: &'static str,
+    pub(super) kind: &'static str,
+    /// Whether each key is the large one, and each count the highest.
+    is_worst: bool,
 }
 
 impl Amplifier {
@@ -67,7 +71,22 @@ impl Amplifier {
             (AclCategory::Stream, "stream"),
             (AclCategory::Keyspace, TYPES.choose(random).expect("there are some")),
         ];
-        Self { spec, kind: kinds.iter().find(|it| it.0 == spec.category).map_or("string", |it| it.1) }
+        Self { spec, kind: kinds.iter().find(|it| it.0 == spec.category).map_or("string", |it| it.1), is_worst: false }
+    }
+
+    pub(super) fn at_worst(spec: &'static CommandSpec) -> Self {
+        let any = Self { is_worst: true, ..Self::new(spec, &mut rand::SeedableRng::seed_from_u64(1)) };
+        let kinds = [(AclCategory::Bloom, "bloom"), (AclCategory::Keyspace, "zset")];
+        Self { kind: kinds.iter().find(|it| it.0 == spec.category).map_or(any.kind, |it| it.1), ..any }
+    }
+
+    /// Returns a valid call whose last list of arguments, if it has one, is as long as a small node takes it.
+    pub(super) fn draw_worst_call(&self, random: &mut StdRng) -> Option<Words> {
+        let call = self.draw_call(random)?;
+        let longer = |count| call.iter().cloned().chain((0..count).map(|it: usize| (it * 7).to_string())).collect();
+        let is_valid =
+            |it: &Words| validate_call_within(&to_call(it), ReleaseVersion::LATEST, RequestLimits::DEFAULT).is_ok();
+        Some(longer(LIST_WORDS)).filter(is_valid).or(Some(call))
     }
 
     /// Draws a command that may add more than its arguments half of the time, and else any.
@@ -102,6 +121,9 @@ impl Amplifier {
         let copies = matches!(self.spec.handler, CommandHandler::Copy(_));
         let choices: &[&str] = match placeholder {
             keyword if is_keyword(keyword) => &[keyword],
+            "key" | "destination" | "destkey" if self.is_worst => &[&large],
+            "count" if self.is_worst => &["1000000", "1000000", "-1000000"],
+            "element" if self.is_worst => &["1"],
             "destination" | "destkey" | "newkey" => &[&new],
             "key" if self.spec.is_write() && !copies => &[&large, &new, &new, &new],
             "key" | "key1" | "key2" | "source" | "sourcekey" => &[&large],

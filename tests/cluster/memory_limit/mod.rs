@@ -8,6 +8,7 @@ mod clients;
 mod commands;
 mod neighbours;
 mod sizes;
+mod worst;
 
 use std::io::Read;
 use std::thread;

@@ -143,6 +143,9 @@ pub struct RecoverCliArgs {
     #[arg(long, value_name = "DIR", required = true)]
     pub data: Vec<PathBuf>,
 
+    #[command(flatten)]
+    pub stop_before: super::stop_before::StopBeforeFlag,
+
     /// Show what would be kept and what may be lost, and change nothing
     #[arg(long, conflicts_with = "confirm")]
     pub plan: bool,

@@ -29,7 +29,7 @@ spec:
   # The preStop hook could not kill a node that is PID 1.
   shareProcessNamespace: true
   # The longest wait in that hook. A node itself stops within seconds.
-  terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 604800 | int64 }}
+  terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 3600 | int64 }}
   {{- with include "steadfast.serviceAccount" $ }}
   {{- include "steadfast.runAs" . | nindent 2 }}
   {{- end }}

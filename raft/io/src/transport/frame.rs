@@ -152,10 +152,12 @@ pub enum PeerRequestKind {
     KeyCounts = 70,
     /// Asks for how long a node has seen no use of some keys.
     IdleTimes = 71,
+    /// Measures how much a link carries, or tells the result.
+    LinkRate = 72,
 }
 
 impl PeerRequestKind {
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 51] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -206,6 +208,7 @@ impl PeerRequestKind {
         Self::FetchMap,
         Self::AwaitApplied,
         Self::IdleTimes,
+        Self::LinkRate,
     ];
 
     pub(crate) fn from_tag(tag: u8) -> Option<Self> {

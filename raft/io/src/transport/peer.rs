@@ -124,6 +124,11 @@ impl PeerHandle {
         self.state.lock_last_failure().as_ref()?.release_refusal.clone()
     }
 
+    /// Returns the latest start of the peer that this node has met.
+    pub fn last_boot(&self) -> steadfast_codec::types::BootNumber {
+        self.state.newest.borrow().boot
+    }
+
     pub fn announcement(&self) -> Option<PeerAnnouncement> {
         self.state.lock_addresses().announced.clone()
     }

@@ -28,6 +28,7 @@ pub mod jobs;
 mod joins;
 mod load;
 pub mod restore;
+pub mod stops;
 mod succession;
 
 const ERASURE_POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -12,6 +12,7 @@ use steadfast_codec::{Encode, SlotSet, limits};
 use steadfast_raft::node::api::{
     FoundKey, InflightLimitKind, ReadConsistency, RequestError, RequestRefusal, ShardResponse,
 };
+use steadfast_raft::replica::read::keys::KeysOfSlot;
 use steadfast_raft::routing::sessions::session_reply;
 use steadfast_state::commands::cross_shard::sessions::sequential_key;
 use steadfast_state::entry::access::UserRights;
@@ -93,15 +94,52 @@ impl<'a> KeysHandle<'a> {
         })
     }
 
+    /// Reads keys of one slot at one instant: as many of the first as fit into a response, and at least one.
+    pub fn get_some(
+        self,
+        mut keys: Vec<Key>,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<ShardResponse<Vec<Option<FoundKey>>>, RequestError>> {
+        Box::pin(async move {
+            let is_allowed = |key: &Key| {
+                self.node
+                    .caller_rights_if_restricted()
+                    .is_ok_and(|rights| rights.is_none_or(|it| it.check_key(&CommandPermission::GET, key).is_ok()))
+            };
+            let count = keys.iter().take_while(|key| is_allowed(key)).count();
+            if count < 2 || !self.node.cluster_has(steadfast_codec::Feature::KeysOfSlot) {
+                let ShardResponse { header, guarantee, body, .. } =
+                    self.get(keys.swap_remove(0), consistency, deadline).await?;
+                return Ok(ShardResponse::new(header, guarantee, vec![body]));
+            }
+            keys.truncate(count);
+            self.wait_until_readable(&keys[0], consistency, deadline).await?;
+            let request = self.inner.router.read_request(KeysOfSlot(keys), consistency);
+            let response = self.inner.router.send(&request, self.node.forwarding, deadline).await?;
+            self.inner.replicas.hits.add(response.header.hits);
+            Ok(response)
+        })
+    }
+
+    async fn wait_until_readable(
+        self,
+        key: &Key,
+        consistency: ReadConsistency,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, key))?;
+        let awaits = |flushed: &SlotSet| key.db() == Database::ZERO && !flushed.has_key(key.as_bytes());
+        self.wait_for_due_flush_to_read(&awaits, consistency, deadline).await
+    }
+
     async fn read_key(
         self,
         key: Key,
         consistency: ReadConsistency,
         deadline: Instant,
     ) -> Result<ShardResponse<Option<FoundKey>>, RequestError> {
-        self.node.authorize(|rights| rights.check_key(&CommandPermission::GET, &key))?;
-        let awaits = |flushed: &SlotSet| key.db() == Database::ZERO && !flushed.has_key(key.as_bytes());
-        self.wait_for_due_flush_to_read(&awaits, consistency, deadline).await?;
+        self.wait_until_readable(&key, consistency, deadline).await?;
         self.inner.router.send(&self.inner.router.read_request(key, consistency), self.node.forwarding, deadline).await
     }
 

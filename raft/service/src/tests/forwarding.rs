@@ -258,6 +258,73 @@ fn applied_position(host: &SimHost) -> Option<LogPosition> {
 
 #[test]
 #[ignore = "slow"]
+fn a_loaded_leader_hands_over_only_if_its_links_are_narrower_than_the_others() {
+    for (is_leader_alone, bytes_per_second) in [(false, 500_000), (true, 500_000), (true, 5_000_000)] {
+        with_hosts(3, |hosts, fabric| async move {
+            let (leader, follower) = bootstrap_one_shard(&hosts).await;
+            sleep(PATIENCE).await;
+            let term = || hosts[follower].node.inner.replicas.get(SHARD).unwrap().leadership().term;
+            let before = term();
+            for from in (0..3).filter(|it| *it == leader || !is_leader_alone) {
+                let narrow =
+                    |to| fabric.set_link_bandwidth(&format!("m{from}"), &format!("m{to}"), Some(bytes_per_second));
+                (0..3).filter(|to| *to != from).for_each(narrow);
+            }
+            let (end, host) = (Instant::now() + Duration::from_secs(15), &hosts[follower]);
+            let client = async |client| {
+                while Instant::now() < end && term() == before {
+                    drop(write_bytes(host, client, 125_000).await);
+                }
+            };
+            futures_util::future::join_all((0..bytes_per_second as usize / 250_000).map(client)).await;
+            assert_eq!(term() != before, is_leader_alone, "{bytes_per_second}");
+        });
+    }
+}
+
+#[test]
+fn a_costly_request_is_refused_once_it_has_been_at_two_lost_leaders() {
+    const DELAY: Duration = Duration::from_millis(100);
+    for (name, losses, is_refused) in [("COPY", 1, false), ("APPEND", 2, false), ("COPY", 2, true)] {
+        with_hosts(5, |hosts, fabric| async move {
+            let request = BootstrapRequest { shards: Some(1), replicas: 5, ..bootstrap_request(&[0, 1, 2, 3, 4]) };
+            hosts[0].node.admin().init_cluster(request, Instant::now() + PATIENCE).await.unwrap();
+            sleep(PATIENCE).await;
+            let leads = |host: &SimHost| host.node.inner.replicas.get(SHARD).is_some_and(|it| it.is_leader());
+            let (mut hosts, mut last_index) = (Vec::from_iter(hosts.into_iter().enumerate()), 0);
+            let (at, sender) = hosts.remove(hosts.iter().rposition(|(_, host)| !leads(host)).unwrap());
+            // Each leader ends while the request is on its way there.
+            hosts.iter().for_each(|(to, _)| fabric.set_link_delay(&format!("m{at}"), &format!("m{to}"), DELAY));
+            let lose_leaders = async {
+                for _ in 0..losses {
+                    let is_due = |host: &SimHost| leads(host) && last_index <= applied_position(host).unwrap().index;
+                    while !hosts.iter().any(|(_, host)| is_due(host)) {
+                        sleep(DELAY / 20).await;
+                    }
+                    sleep(DELAY / 2).await;
+                    let (number, leader) = hosts.remove(hosts.iter().position(|(_, host)| leads(host)).unwrap());
+                    // The next leader logs an entry of its own, and one by which it learns that the write was not applied.
+                    last_index = applied_position(&leader).unwrap().index + 2;
+                    fabric.crash_host(&format!("m{number}"));
+                    fabric.reset_between(&format!("m{at}"), &format!("m{number}"));
+                    leader.crash().await;
+                }
+            };
+            let call =
+                sender.node.commands().parse_call(Default::default(), name.as_bytes(), vec!["a".into(), "b".into()]);
+            let mut calls = vec![call.unwrap()];
+            let sent =
+                sender.node.keys().run_calls(&mut calls, ReadConsistency::Linearizable, Instant::now() + PATIENCE);
+            let (sent, lost) = tokio::join!(sent, timeout(PATIENCE, lose_leaders));
+            let refusal =
+                sent.err().map(|it| matches!(it, RequestError::NotApplied(RequestRefusal::LeadersLost { .. })));
+            assert_eq!((refusal, lost), (is_refused.then_some(true), Ok(())), "{name} {losses}");
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn slow_follower_does_not_stop_writes_and_catches_up_later() {
     with_hosts(0, |mut hosts, fabric| async move {
         let log_memory_bytes_max = Some(4 * ENTRY_BYTES_MAX as u64);

@@ -29,13 +29,15 @@ pub struct OfflineDataDirectory {
     member: MemberId,
     log: ReadOnlyWal,
     snapshots: SledSnapshotStore,
+    /// For some shards, the index of the first entry that is left out.
+    stops: BTreeMap<ShardId, u64>,
     /// Keeps the node from starting while its directory is read. A copy of a directory may lack the lock file.
     _lock: Option<Box<dyn DiskFile>>,
 }
 
 impl OfflineDataDirectory {
     /// Opens the directory of a node. Snapshots are copied to `scratch` while they are read.
-    pub fn open(path: &Path, scratch: &Path) -> Result<Self, NodeStartError> {
+    pub fn open(path: &Path, scratch: &Path, stops: BTreeMap<ShardId, u64>) -> Result<Self, NodeStartError> {
         let disk: Arc<dyn Disk> = Arc::new(WriteProtectedDisk::new(path));
         let lock = match disk.lock(&path.join("lock")) {
             Ok(lock) => Some(lock),
@@ -68,7 +70,7 @@ impl OfflineDataDirectory {
             ))
         })?;
         let snapshots = SledSnapshotStore::open_read_only(&path.join("snapshots"), scratch);
-        Ok(Self { path: path.to_owned(), member, log, snapshots, _lock: lock })
+        Ok(Self { path: path.to_owned(), member, log, snapshots, stops, _lock: lock })
     }
 
     pub fn member(&self) -> MemberId {
@@ -81,8 +83,12 @@ impl OfflineDataDirectory {
 
     /// Reads a replica, with its uncommitted entries. `None`: no snapshot of the replica is readable.
     pub fn read_replica(&self, group: GroupId) -> Result<Option<OfflineReplica>, NodeStartError> {
-        OfflineReplica::read(&self.snapshots, &self.log, (group, &AppliedReplicaState::default()))
-            .map_err(to_start_error)
+        self.read_from(group, &AppliedReplicaState::default())
+    }
+
+    fn read_from(&self, group: GroupId, first: &AppliedReplicaState) -> Result<Option<OfflineReplica>, NodeStartError> {
+        let stop_before = self.stops.get(&group.shard).copied();
+        OfflineReplica::read(&self.snapshots, &self.log, (group, first), stop_before).map_err(to_start_error)
     }
 
     /// Reads the child of a split or merge that has no snapshot yet: from its parents, and then its own log. `None`: a
@@ -110,7 +116,7 @@ impl OfflineDataDirectory {
         let Some(first) = draft.first_state().map(|it| first_content_of_child(it, &child.replicas)) else {
             return Ok(None);
         };
-        let read = OfflineReplica::read(&self.snapshots, &self.log, (child.group, &first)).map_err(to_start_error)?;
+        let read = self.read_from(child.group, &first)?;
         Ok(if has_begun { read } else { last.map(|parent| OfflineReplica { content: first, ..parent }) })
     }
 

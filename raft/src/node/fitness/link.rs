@@ -6,14 +6,14 @@ use steadfast_io::transport::peer::PeerHandle;
 use tokio::time::Instant;
 
 use super::PingAnswer;
+use super::rates::bytes_per_second;
 use super::verdict::{NodeVitals, WaitLimits};
 
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// By how much a timely ping reduces a link's lateness. So a link that is late for over a fifth of the time is found out.
 const LATENESS_RELIEF: Duration = Duration::from_millis(50);
-/// A link that carries this much is busy rather than faulty: its pings wait behind the node's own traffic, as they would
-/// at whichever node had these clients.
-const BUSY_BYTES_PER_SECOND: f64 = 4e6;
+/// Pings can wait behind this much traffic in a window. Less is what heartbeats and small requests send in any case.
+const LOAD_BYTES_MIN: u64 = 256 << 10;
 /// The time over which a link's traffic is measured. Connections count theirs once a second.
 const TRAFFIC_WINDOW: Duration = Duration::from_secs(2);
 
@@ -34,11 +34,27 @@ pub(super) struct PingedLink {
     /// The quickest pings of the last and the present [`DISTANCE_WINDOW`], and when the latter began.
     quickest: ([Option<Duration>; 2], Instant),
     lateness: Duration,
-    /// When the present window of traffic began, and the link's count of bytes then.
-    window: (Instant, u64),
-    was_busy: bool,
+    /// The last and the present window of traffic.
+    windows: [TrafficWindow; 2],
+    /// Whether another node would carry far more than this link does when it is full.
+    pub(super) is_narrow: bool,
     /// This node's vitals when it sent the last ping that was answered, and the answer.
     pub(super) last_answer: Option<(NodeVitals, PingAnswer)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct TrafficWindow {
+    began_at: Instant,
+    /// The link's counts of sent and received bytes then.
+    counts: [u64; 2],
+    /// How long the pings that have ended since have waited in queues.
+    queued_for: Duration,
+}
+
+impl TrafficWindow {
+    fn begin(peer: &PeerHandle) -> Self {
+        Self { began_at: Instant::now(), counts: byte_counts(peer), queued_for: Duration::ZERO }
+    }
 }
 
 impl PingedLink {
@@ -50,8 +66,8 @@ impl PingedLink {
             round_trips: Default::default(),
             quickest: ([None; 2], Instant::now()),
             lateness: Duration::ZERO,
-            window: (Instant::now(), carried_bytes(&peer)),
-            was_busy: false,
+            windows: [TrafficWindow::begin(&peer); 2],
+            is_narrow: false,
             last_answer: None,
             peer,
         }
@@ -93,6 +109,7 @@ impl PingedLink {
             self.quickest = ([self.quickest.0[1], None], Instant::now());
         }
         self.quickest.0[1] = self.quickest.0[1].into_iter().chain([took]).min();
+        self.windows[1].queued_for += took.saturating_sub(self.distance());
         // The cap ends a complaint soon after its cause.
         self.lateness = if took <= timely_max || self.is_busy() {
             self.lateness.saturating_sub(LATENESS_RELIEF)
@@ -132,23 +149,32 @@ impl PingedLink {
     }
 
     pub(super) fn measure_traffic(&mut self) {
-        if TRAFFIC_WINDOW <= self.window.0.elapsed() {
-            self.was_busy = self.is_window_busy();
-            self.window = (Instant::now(), carried_bytes(&self.peer));
+        if TRAFFIC_WINDOW <= self.windows[1].began_at.elapsed() {
+            self.windows = [self.windows[1], TrafficWindow::begin(&self.peer)];
         }
     }
 
-    fn is_window_busy(&self) -> bool {
-        BUSY_BYTES_PER_SECOND * TRAFFIC_WINDOW.as_secs_f64() <= (carried_bytes(&self.peer) - self.window.1) as f64
+    /// Returns what has lately crossed the link in its busier direction, if pings can have waited behind that.
+    fn load_bytes(&self) -> Option<u64> {
+        let (now, before) = (byte_counts(&self.peer), self.windows[0].counts);
+        Some((now[0] - before[0]).max(now[1] - before[1])).filter(|bytes| LOAD_BYTES_MIN <= *bytes)
     }
 
-    /// Whether much has lately crossed the link, and something still arrives.
+    /// Returns the bytes a second that the link carries while pings wait, if it is late under load.
+    pub(super) fn rate_if_full(&self, timely_max: Duration) -> Option<u64> {
+        let queued_for = self.windows.iter().map(|it| it.queued_for).sum::<Duration>() + self.open_for();
+        let is_late = timely_max < self.round_trips[0].max(self.round_trips[1]).max(self.open_for());
+        let time = queued_for.min(self.windows[0].began_at.elapsed());
+        self.load_bytes().filter(|_| is_late).map(|bytes| bytes_per_second(bytes, time))
+    }
+
+    /// Whether pings wait behind the nodes' own traffic, as they would at whichever node had these clients.
     fn is_busy(&self) -> bool {
-        (self.was_busy || self.is_window_busy())
-            && self.peer.heard_ms_ago().is_some_and(|ms| Duration::from_millis(ms) < PING_INTERVAL)
+        let is_alive = || self.peer.heard_ms_ago().is_some_and(|ms| Duration::from_millis(ms) < PING_INTERVAL);
+        !self.is_narrow && self.load_bytes().is_some() && is_alive()
     }
 }
 
-fn carried_bytes(peer: &PeerHandle) -> u64 {
-    peer.counters().sent_bytes.get() + peer.counters().received_bytes.get()
+fn byte_counts(peer: &PeerHandle) -> [u64; 2] {
+    [peer.counters().sent_bytes.get(), peer.counters().received_bytes.get()]
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   the log's oldest open call --+                 +--> Fitness: leadership, readiness, Sentinel, the health rules
-//!   replicas that do not apply --+--> own vitals --+
+//!   replicas that do not advance +--> own vitals --+
 //!   pings to the neighbours -----+        |        +--> NodeCondition: timeouts, elections, heartbeats, routing
 //!          +--> their  vitals ------> compared
 //! ```
@@ -36,6 +36,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use self::link::PingedLink;
+pub use self::rates::LINK_RATE;
+use self::rates::{LinkRateMessage, LinkRates, ProbePace};
 use self::verdict::{Comparison, FitnessJudge, STALL_TIME, WaitLimits};
 pub use self::verdict::{Fitness, Impairment, NodeVitals};
 use self::witnesses::{LinkFindings, SlowLinkJudge};
@@ -45,6 +47,7 @@ use crate::replica::Shard;
 use crate::replica::condition::{NodeCondition, NodeDelays, SLOW_STEP_MIN, SlowStep};
 
 mod link;
+mod rates;
 mod verdict;
 mod witnesses;
 
@@ -78,6 +81,7 @@ pub struct FitnessMonitor {
     findings: Mutex<(PingAnswer, BTreeMap<NodeId, NodeVitals>)>,
     /// When a write was last refused because the log was full.
     log_full_at: Mutex<Option<Instant>>,
+    rates: Mutex<LinkRates>,
     has_slow_link: AtomicBool,
     /// Notified when this node stops being fit, or finds a slow link.
     has_worsened: Notify,
@@ -98,12 +102,17 @@ struct Examination<'a> {
     /// The replicas that have committed entries to apply: the last index that each has applied, and since when.
     unapplied: BTreeMap<ShardId, (u64, Instant)>,
     slow_link_judge: SlowLinkJudge,
+    probe_pace: ProbePace,
 }
 
 impl FitnessMonitor {
     pub fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
-        let (findings, log_full_at, has_slow_link, has_worsened) = Default::default();
-        Self { ctx, replicas, findings, log_full_at, has_slow_link, has_worsened }
+        let (findings, log_full_at, rates, has_slow_link, has_worsened) = Default::default();
+        Self { ctx, replicas, findings, log_full_at, rates, has_slow_link, has_worsened }
+    }
+
+    pub fn record_link_rate(&self, from: NodeId, message: &LinkRateMessage) {
+        self.rates.lock().record(from, message);
     }
 
     pub fn fitness(&self) -> Fitness {
@@ -161,6 +170,7 @@ impl FitnessMonitor {
     pub fn run(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let (mut examination, mut pings) = (Examination::new(self), FuturesUnordered::new());
+            let mut probes = FuturesUnordered::new();
             let mut ticks = interval(JUDGEMENT_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             let mut judged_at = Instant::now();
@@ -168,8 +178,10 @@ impl FitnessMonitor {
                 tokio::select! {
                     biased;
                     Some((node, connection, answer)) = pings.next() => examination.end_ping(node, connection, answer),
+                    Some(reached) = probes.next() => examination.end_probe(reached),
                     _now = ticks.tick() => {
                         examination.update_links();
+                        probes.extend(examination.compare_rates());
                         let own = examination.judge(std::mem::replace(&mut judged_at, Instant::now()).elapsed());
                         pings.extend(examination.send_due_pings(own));
                     }
@@ -217,6 +229,7 @@ impl<'a> Examination<'a> {
             links: BTreeMap::new(),
             unapplied: BTreeMap::new(),
             slow_link_judge: SlowLinkJudge::default(),
+            probe_pace: ProbePace::default(),
         }
     }
 
@@ -236,6 +249,40 @@ impl<'a> Examination<'a> {
             }
         }
         self.links.values_mut().for_each(PingedLink::measure_traffic);
+    }
+
+    /// Judges the links that are late under load. Returns the probe of a timely one, if that is due.
+    fn compare_rates(&mut self) -> Option<BoxFuture<'static, Option<u64>>> {
+        let (timely_max, count) = (self.limits.round_trip, self.links.len());
+        let (mut full, mut timely) = (Vec::new(), Vec::new());
+        for (node, link) in &mut self.links {
+            let rate = link.rate_if_full(timely_max);
+            link.is_narrow = rate.is_some_and(|rate| self.monitor.rates.lock().is_narrow(*node, rate, count));
+            match rate {
+                Some(rate) => full.push(rate),
+                None => timely.push(&*link),
+            }
+        }
+        let rate = full.into_iter().max().filter(|_| self.probe_pace.take_turn())?;
+        let is_of_majority = timely.len() < self.neighbours.1.len().div_ceil(2);
+        let nearest = timely.into_iter().min_by_key(|link| link.latest_round_trip()).filter(|_| !is_of_majority);
+        let probe = nearest.map(|link| rates::probe(link.peer(), link.distance(), rate, count));
+        if is_of_majority {
+            self.tell_neighbours(&LinkRateMessage::Limit(rate));
+        }
+        probe
+    }
+
+    fn end_probe(&self, reached: Option<u64>) {
+        if let Some(message) = reached.map(LinkRateMessage::Reached) {
+            self.monitor.record_link_rate(self.monitor.ctx.node_id(), &message);
+            self.tell_neighbours(&message);
+        }
+    }
+
+    /// It is repeated while it matters, so no answer is needed.
+    fn tell_neighbours(&self, message: &LinkRateMessage) {
+        self.links.values().for_each(|link| drop(link.peer().call(LINK_RATE, GroupId::default(), message)));
     }
 
     fn send_due_pings(&mut self, own: NodeVitals) -> Vec<PendingPing> {
@@ -328,8 +375,10 @@ impl<'a> Examination<'a> {
             let unchanged = self.unapplied.get(&id).filter(|(before, _)| *before == applied);
             Some((id, unchanged.copied().unwrap_or((applied, Instant::now()))))
         };
-        self.unapplied = self.monitor.replicas.all().iter().filter_map(behind).collect_map();
-        self.unapplied.values().map(|(_, since)| since.elapsed()).max().unwrap_or_default()
+        let replicas = self.monitor.replicas.all();
+        self.unapplied = replicas.iter().filter_map(behind).collect_map();
+        let waits = self.unapplied.values().map(|(_, since)| since.elapsed());
+        waits.chain(replicas.iter().map(Shard::scripts_overdue_for)).max().unwrap_or_default()
     }
 
     fn compare(&self, complaint: Option<Impairment>) -> Comparison {

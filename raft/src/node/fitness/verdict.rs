@@ -41,7 +41,7 @@ pub enum Impairment {
     Disk = 1,
     /// Round trips to a majority take long. A process that gets too little CPU time cannot tell that from the network.
     Link = 2,
-    /// A replica does not apply its committed entries.
+    /// A replica does not apply its committed entries, or a script that should have ended keeps it from proposing.
     Replica = 3,
 }
 
@@ -63,7 +63,7 @@ pub struct NodeVitals {
     pub latest_disk_wait: Duration,
     /// The shorter time of the last two syncs, or the age of an older open call to the disk.
     pub lasting_disk_wait: Duration,
-    /// For how long a replica has applied none of its committed entries.
+    /// For how long a replica has applied none of its committed entries, or its scripts have been overdue.
     pub apply_wait: Duration,
     /// How long it takes to hear from a majority of the nodes that share shards with this one.
     pub round_trip: Duration,

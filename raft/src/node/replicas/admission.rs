@@ -5,11 +5,11 @@
 //!   else: tried on a copy of the shard --+-- fits beside those in flight --^
 //!                                        +-- fits once those are applied: waits, and is tried again
 //!                                        +-- fits once the process has shrunk: waits, and is tried again
-//!                                        +-- does not fit, even with eviction: refused
+//!                                        +-- does not fit, even with eviction, or exceeds its budget: refused
 //! ```
 
 use futures_util::future::join_all;
-use steadfast_codec::limits;
+use steadfast_codec::{Feature, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::CordonHolder;
 use steadfast_state::entry::request::{UploadPiece, UploadStep};
@@ -28,8 +28,6 @@ const SMALL_GROWTH_BYTES: u64 = 16 << 10;
 const PASSING_GROWTH_BYTES: u64 = limits::ENTRY_BYTES_MAX as u64;
 /// With less room in the process, a change in place counts as a copy: a view may share its string when it is applied.
 const AMPLE_ROOM_BYTES: u64 = 64 << 20;
-/// The most steps of a trial that runs on the caller's thread. A step copies at most 4 KiB.
-const QUICK_TRIAL_STEPS_MAX: u64 = limits::QUICK_STEPS_MAX / 8;
 
 impl LocalReplicas {
     /// Reserves the memory that a command adds, or refuses the command. `None`: there is nothing to reserve.
@@ -57,7 +55,7 @@ impl LocalReplicas {
             return Ok(None);
         }
         // The trial runs on a clone, where strings do not change in place.
-        if shard.read_applied_state().state.clone().estimate_command_steps(command) <= QUICK_TRIAL_STEPS_MAX {
+        if shard.read_applied_state().state.clone().estimate_command_steps(command) <= limits::QUICK_TRIAL_STEPS_MAX {
             let (used_bytes, state) = (self.state_bytes(), shard.read_applied_state().state.clone());
             let growth_max = self.capacity.trial_growth_max();
             let growth = state.measure_growth_by_dry_run(command, growth_max);
@@ -128,10 +126,31 @@ impl LocalReplicas {
         }
         let batch = command.as_write_request().filter(|request| 1 < request.commands.len());
         let process_bytes = bytes + batch.map_or(0, |it| shard.read_applied_state().state.rewritten_string_bytes(it));
-        if PASSING_GROWTH_BYTES < process_bytes && self.capacity.process_growth_max() < process_bytes {
+        if self.lacks_process_room(process_bytes) || self.may_exceed_budget(shard, command) {
             return None;
         }
         self.try_reserve(shard, bytes, ShardStateMachine::growth_max(command) - present_bytes)
+    }
+
+    fn lacks_process_room(&self, bytes: u64) -> bool {
+        PASSING_GROWTH_BYTES < bytes && self.capacity.process_growth_max() < bytes
+    }
+
+    /// Whether only a trial can show that the process has room for a command's work on its collections.
+    fn may_exceed_budget(&self, shard: &Shard, command: &LogCommand) -> bool {
+        let state = &shard.read_applied_state().state;
+        state.keyspace().has_collections()
+            && self.lacks_process_room(state.estimate_command_steps(command).saturating_mul(limits::STEP_BYTES_MAX))
+            && command.as_write_request().is_some_and(|it| self.lacks_process_room(state.collection_work_bytes_max(it)))
+    }
+
+    /// Returns the refusal of a write that has exceeded its budget.
+    pub(crate) fn over_budget_refusal(&self) -> RequestRefusal {
+        let node = self.ctx.node_id();
+        if self.ctx.with_cluster_map(|map| map.release().has(Feature::RequestBudgets)) {
+            return RequestRefusal::OverBudget;
+        }
+        RequestRefusal::MemoryFull { node, bound_bytes: self.capacity.bytes_max().unwrap_or(0) }
     }
 
     async fn reserve_in_turn(&self, shard: &Shard, command: &LogCommand) -> Result<GrowthReservation, RequestRefusal> {
@@ -140,8 +159,19 @@ impl LocalReplicas {
         loop {
             let used_bytes = self.state_bytes();
             let growth_max = self.capacity.trial_growth_max();
+            let was_short = self.capacity.process_growth_max() < self.awaited_bytes_max();
             let (growth, kept_turn) = shard.measure_growth_in_background(command, growth_max, turn).await;
             turn = kept_turn;
+            let growth = match growth {
+                Ok(growth) => growth,
+                Err(_) if was_short => {
+                    drop(turn);
+                    self.wait_for_process_room(u64::MAX).await;
+                    turn = in_flight.wait_for_turn().await;
+                    continue;
+                }
+                Err(_) => return Err(self.over_budget_refusal()),
+            };
             if self.must_wait_for_process(growth, growth_max) {
                 drop(turn);
                 // A trial that was cut short has not shown how much room it takes.
@@ -247,6 +277,10 @@ impl LocalReplicas {
     fn can_evict_for(&self, shard: &Shard, growth: u64) -> bool {
         self.capacity.max_stored_bytes_per_key().is_some_and(|max| growth <= max)
             && growth <= self.capacity.evictable_bytes(&shard.read_applied_state().state)
+    }
+
+    pub(crate) fn work_budgets(&self) -> crate::replica::write::budget::WorkBudgets {
+        self.capacity.work_budgets().clone()
     }
 
     pub(crate) fn trial_growth_max(&self) -> u64 {

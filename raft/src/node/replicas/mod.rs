@@ -404,8 +404,8 @@ impl LocalReplicas {
     async fn repair_from_peer(&self, assignment: &ReplicaAssignment) -> Result<Shard, OpenReplicaError> {
         let group = assignment.group;
         let log = self.ctx.directory.wal().group_log(group);
-        let snapshots =
-            ShardSnapshots::new(group, Arc::clone(&self.ctx.io.snapshots), log.clone()).reporting_to(&self.ctx.work);
+        let snapshots = ShardSnapshots::new(group, Arc::clone(&self.ctx.io.snapshots), log.clone())
+            .of_node(&self.ctx.work, self.work_budgets());
         let others: Vec<_> = assignment.replicas.iter().filter(|replica| **replica != assignment.me).collect();
         let mut last_hope = Instant::now();
         while group.shard == ShardId::META || self.ctx.routing_table().lists_replica(group, assignment.me) {
@@ -491,7 +491,7 @@ impl LocalReplicas {
         let wal = self.ctx.directory.wal();
         let log = wal.group_log(group);
         let store = Arc::clone(&self.ctx.io.snapshots);
-        let snapshots = ShardSnapshots::new(group, store, log.clone()).reporting_to(&self.ctx.work);
+        let snapshots = ShardSnapshots::new(group, store, log.clone()).of_node(&self.ctx.work, self.work_budgets());
         let (recovered, parents) = self.recover_or_derive(assignment, &snapshots).await?;
         let content = match recovered {
             RecoveredShardState::Content(content) => *content,

@@ -2,6 +2,7 @@
 
 pub mod coalesce;
 pub mod confirm;
+pub mod keys;
 pub mod lease;
 pub mod linearizable;
 pub mod locks;

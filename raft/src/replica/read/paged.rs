@@ -8,6 +8,7 @@ use steadfast_state::commands::glob::glob_matches;
 use steadfast_state::commands::paged::PagedReply;
 use steadfast_state::context::CommandContext;
 use steadfast_state::entry::call::{RedisCall, RedisReply};
+use steadfast_state::limit::OVER_BUDGET;
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_sys::runtime;
 use tokio::time::Instant;
@@ -74,7 +75,7 @@ impl ReadQuery for PagedRead {
     ) -> UnconfirmedReadResult<PagedReply> {
         let query = self.query.clone();
         let context = CommandContext::for_paged_read(self.memory_bytes_max, runtime::task_rng().random());
-        let read = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
+        let open = move |header, state: &ShardStateMachine, stamp: Option<LogTime>| {
             let state = &*locked.view(state);
             let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
             let reply = match &query {
@@ -95,6 +96,11 @@ impl ReadQuery for PagedRead {
                 }
             };
             Ok(reply.map(|reply| (header, reply)))
+        };
+        let budgets = shard.inner.replica.capacity.work_budgets().clone();
+        let read = shard.read_in_background(stamp, deadline, move |header, state, stamp| {
+            let opened = budgets.try_work(|| open(header.clone(), state, stamp));
+            opened.unwrap_or_else(|_| Ok(Ok((header, PagedReply::from_reply(OVER_BUDGET.into())))))
         });
         read.await
     }

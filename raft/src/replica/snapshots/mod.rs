@@ -50,6 +50,7 @@ use super::content::{AppliedMembership, AppliedReplicaState};
 use super::rpc::snapshot_meta;
 use super::types::{OpenraftTypeConfig, to_raft_log_id};
 use super::work::WorkBoard;
+use super::write::budget::WorkBudgets;
 use crate::replica::rpc::RaftWireFormat;
 
 pub mod compaction;
@@ -84,6 +85,7 @@ pub struct ShardSnapshots {
     store: Arc<dyn SnapshotStore>,
     log: GroupLog,
     pub(crate) board: WorkBoard,
+    budgets: WorkBudgets,
     /// The manifest that was last written or read: most often that of the newest snapshot.
     cached_manifest: Arc<Mutex<Option<SnapshotManifest>>>,
     /// Describes a child's first state, which is in no file, to openraft until the child has a snapshot.
@@ -126,6 +128,7 @@ impl ShardSnapshots {
             store,
             log,
             board: WorkBoard::default(),
+            budgets: WorkBudgets::default(),
             cached_manifest: Arc::default(),
             stand_in: Arc::default(),
             ready: Arc::default(),
@@ -137,9 +140,9 @@ impl ShardSnapshots {
         }
     }
 
-    /// Has the work on these snapshots show on a node's board.
-    pub(crate) fn reporting_to(self, board: &WorkBoard) -> Self {
-        Self { board: board.clone(), ..self }
+    /// Has the work on these snapshots show on a node's board, and take turns with that of its other shards.
+    pub(crate) fn of_node(self, board: &WorkBoard, budgets: WorkBudgets) -> Self {
+        Self { board: board.clone(), budgets, ..self }
     }
 
     pub(crate) fn begin_work(&self) -> SnapshotWork {
@@ -750,7 +753,7 @@ mod tests {
             let stored = ReadOnlyWal::open(disk, PathBuf::from("/data/log"), DirectoryId(1));
             let stored = stored.expect("it is whole");
             let read = || {
-                let read = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()))
+                let read = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()), None)
                     .expect("the disk answers");
                 let read = read.expect("something can be read");
                 let reach = OfflineReplica::extent(&*bench.store, &stored, GROUP).expect("the disk answers");
@@ -762,7 +765,7 @@ mod tests {
             bench.corrupt_snapshot(6);
             assert_eq!(read(), (Some(position_at(9)), Some(position_at(7)), 2, 1));
             bench.corrupt_snapshot(3);
-            let none = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()))
+            let none = OfflineReplica::read(&*bench.store, &stored, (GROUP, &AppliedReplicaState::default()), None)
                 .expect("the disk answers");
             assert!(none.is_none(), "the log has no beginning");
             assert_eq!(bench.snapshot_indexes(), [6, 3], "nothing is removed");

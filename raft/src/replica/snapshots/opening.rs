@@ -7,9 +7,11 @@
 //!
 //! A stopped node's replica is read the same way: its newest intact snapshot, then the log above it.
 
+use std::any::Any;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use steadfast_codec::types::{GroupId, LogPosition};
+use steadfast_codec::types::{GroupId, LogPosition, ShardId};
 use steadfast_codec::{Encode, Formatted, limits};
 use steadfast_io::snapshot::{SnapshotChunkHasher, SnapshotError, SnapshotStore};
 use steadfast_io::wal::{LOST_DATA_ADVICE, LogEntry, ReadOnlyWal, WalClosedError, WalEntryPayload};
@@ -18,6 +20,7 @@ use tokio::time::Instant;
 
 use super::{CHILD_START, ShardSnapshots, load_and_verify};
 use crate::replica::content::{AppliedReplicaState, CommittedEntry};
+use crate::replica::halting::LoggedWrite;
 use crate::replica::log::to_raft_entry;
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::snapshots::compaction::SnapshotQueue;
@@ -39,6 +42,13 @@ pub enum ShardRecoveryError {
     /// The shard's stored data is unusable by this process; retrying will not help.
     #[error("the stored data of {group} cannot be used: {source}; nothing was changed; {advice}")]
     Unusable { group: GroupId, source: io::Error, advice: &'static str },
+    #[error("{0}")]
+    Halts(String),
+    #[error(
+        "{shard} cannot be read up to entry {index}: {why}; nothing was changed; give --stop-before the entry that the \
+         node has named"
+    )]
+    CannotStop { shard: ShardId, index: u64, why: String },
 }
 
 impl ShardRecoveryError {
@@ -109,30 +119,40 @@ impl ShardSnapshots {
 
 impl AppliedReplicaState {
     /// Applies entries, the first of which has the index `from`. Returns the index after the last.
-    pub(super) fn apply_log_entries(&mut self, from: u64, entries: Vec<LogEntry>) -> io::Result<u64> {
-        let mut next = from;
-        for entry in entries {
-            if entry.position.index != next {
-                break;
-            }
-            let entry = to_raft_entry(entry)?;
-            let committed = CommittedEntry::decode(entry.log_id, entry.payload, None)?;
+    pub(super) fn apply_log_entries(&mut self, shard: ShardId, from: u64, entries: Vec<LogEntry>) -> io::Result<u64> {
+        visit_log_entries(from, entries, |_, committed| {
+            let committed = &committed?;
             committed.command_batch().inspect(|entry| self.state.prefetch(entry));
-            self.apply_committed_entry(&committed, None);
-            next += 1;
-        }
-        if next == from {
-            let what = format!("entry {from} of the log is missing");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
-        }
-        Ok(next)
+            committed.named_if_halting(shard, || self.apply_committed_entry(committed, None));
+            Ok(())
+        })
     }
+}
+
+/// Visits entries, the first of which has the index `from`. Returns the index after the last.
+fn visit_log_entries(
+    from: u64,
+    entries: Vec<LogEntry>,
+    mut visit: impl FnMut(u64, io::Result<CommittedEntry>) -> io::Result<()>,
+) -> io::Result<u64> {
+    let mut next = from;
+    for entry in entries {
+        if entry.position.index != next {
+            break;
+        }
+        visit(next, to_raft_entry(entry).and_then(|it| Ok(CommittedEntry::decode(it.log_id, it.payload, None)?)))?;
+        next += 1;
+    }
+    if next == from {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("entry {from} of the log is missing")));
+    }
+    Ok(next)
 }
 
 impl ShardSnapshots {
     /// Applies the entries after `content` that are known to be committed.
     pub(super) async fn replay_committed(&self, mut content: AppliedReplicaState) -> io::Result<AppliedReplicaState> {
-        let state = self.log.state();
+        let (state, budgets) = (self.log.state(), &self.budgets);
         let end = state.committed.min(state.last).map_or(0, |last| last.index + 1);
         let mut next = content.position.map_or(0, |position| position.index + 1);
         let work = self.begin_work();
@@ -143,7 +163,9 @@ impl ShardSnapshots {
             let bytes =
                 entries.iter().map(|it| if let WalEntryPayload::Normal(it) = &it.payload { it.len() } else { 0 });
             let bytes = bytes.sum::<usize>() as u64;
-            let follow = move || content.apply_log_entries(next, entries).map(|next| (content, next));
+            let (shard, budgets) = (self.group.shard, budgets.clone());
+            let follow =
+                move || budgets.apply(|| content.apply_log_entries(shard, next, entries)).map(|next| (content, next));
             (content, next) = work.run::<_, io::Error, _>(follow).await?;
             work.progress.advance(count);
             self.log.record_apply_time(bytes, began.elapsed());
@@ -166,6 +188,8 @@ pub struct OfflineReplica {
     pub lost: u64,
     /// The errors of the damaged snapshots that are newer than the one from which `content` was read, if any.
     pub damaged: Vec<String>,
+    /// The writes of the entries from the one that reading was to stop before.
+    pub left_out: Vec<LoggedWrite>,
 }
 
 /// How far a replica can be read.
@@ -185,16 +209,19 @@ impl OfflineReplica {
     }
 
     /// Reads a replica, including entries not known to be committed. `None`: its log continues from a missing or damaged
-    /// snapshot. `first` is what its log begins with.
+    /// snapshot. `first` is what its log begins with. The entries from the index `stop_before` on are not applied.
     pub(crate) fn read(
         store: &dyn SnapshotStore,
         log: &ReadOnlyWal,
         (group, first): (GroupId, &AppliedReplicaState),
+        stop_before: Option<u64>,
     ) -> Result<Option<Self>, ShardRecoveryError> {
         let refuse = |source| ShardRecoveryError::classify(group, source);
         let mut damaged = Vec::new();
         let listed = store.list(group).map_err(refuse)?;
-        for snapshot in listed.into_iter().map(Some).chain([None]) {
+        let is_early = |at: &LogPosition| stop_before.is_none_or(|stop| at.index < stop);
+        let cannot_stop = |index, why| ShardRecoveryError::CannotStop { shard: group.shard, index, why };
+        for snapshot in listed.into_iter().filter(is_early).map(Some).chain([None]) {
             let start = snapshot.or(first.position);
             let Some(found) = log.after_snapshot(group, start) else { continue };
             let loaded = snapshot.map(|at| load_and_verify(&mut *store.open_reader(group, at)?)).transpose();
@@ -208,14 +235,29 @@ impl OfflineReplica {
             };
             let (after, committed) = (&found.range, found.status.committed.max(start));
             let known = committed.map_or(0, |at| at.index + 1).clamp(after.start, after.end);
-            let (mut next, end) = (after.start, after.end);
-            while next < end {
-                let entries = log.entries(group, &found, next..end);
-                next = content.apply_log_entries(next, entries.map_err(refuse)?).map_err(refuse)?;
+            let (mut next, end, mut left_out) = (after.start, stop_before.unwrap_or(after.end), Vec::new());
+            if stop_before.is_some_and(|stop| !after.contains(&stop)) {
+                return Err(cannot_stop(end, format!("its log ends before entry {}", after.end)));
             }
-            let uncommitted = after.end - known;
-            return Ok(Some(Self { content, committed, uncommitted, lost: found.lost, damaged }));
+            while next < end {
+                let entries = log.entries(group, &found, next..end).map_err(refuse)?;
+                let applied = catch_unwind(AssertUnwindSafe(|| content.apply_log_entries(group.shard, next, entries)));
+                let halts =
+                    |why| ShardRecoveryError::Halts(Box::<dyn Any + Send>::downcast(why).map_or_default(|it| *it));
+                next = applied.map_err(halts)?.map_err(refuse)?;
+            }
+            while next < after.end {
+                let entries = log.entries(group, &found, next..after.end).map_err(refuse)?;
+                let list = |entry, committed: io::Result<CommittedEntry>| {
+                    let unread = |_| vec![LoggedWrite::without_keys(entry, "an entry that cannot be read")];
+                    left_out.extend(committed.map_or_else(unread, |it| it.writes()));
+                    Ok(())
+                };
+                next = visit_log_entries(next, entries, list).map_err(refuse)?;
+            }
+            let uncommitted = end.saturating_sub(known);
+            return Ok(Some(Self { content, committed, uncommitted, lost: found.lost, damaged, left_out }));
         }
-        Ok(None)
+        stop_before.map_or(Ok(None), |stop| Err(cannot_stop(stop, "no snapshot and log reach back so far".to_owned())))
     }
 }

@@ -11,6 +11,7 @@ use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::machine::ShardStateMachine;
 use tokio::sync::Notify;
 
+use super::budget::WorkBudgets;
 use super::growth::GrowthInFlight;
 use super::headroom::MemoryHeadroom;
 use super::loan::CacheLoan;
@@ -57,13 +58,19 @@ struct NodeMemoryCapacityInner {
     pressure: Notify,
     in_flight: GrowthInFlight,
     headroom: MemoryHeadroom,
+    budgets: WorkBudgets,
 }
 
 impl NodeMemoryCapacity {
     /// A node that evicts may hold `lendable_bytes` more than `bytes_max`.
     pub(crate) fn new(bytes_max: Option<u64>, lendable_bytes: u64, headroom: MemoryHeadroom) -> Self {
         let loan = CacheLoan::new(bytes_max.unwrap_or(u64::MAX), lendable_bytes);
-        Self(Arc::new(NodeMemoryCapacityInner { bytes_max, loan, headroom, ..NodeMemoryCapacityInner::default() }))
+        let budgets = WorkBudgets::new(headroom);
+        Self(Arc::new(NodeMemoryCapacityInner { bytes_max, loan, headroom, budgets, ..Default::default() }))
+    }
+
+    pub(crate) fn work_budgets(&self) -> &WorkBudgets {
+        &self.0.budgets
     }
 
     /// Returns how much data the node may hold now.

@@ -49,8 +49,6 @@ const SMALL_WRITE_BYTES: u64 = limits::ENTRY_BYTES_MAX as u64;
 const COPIES: u64 = 3;
 /// A write whose size is not known counts as at most 1/N of the process's memory limit.
 const UNKNOWN_WRITE_DIVISOR: u64 = 8;
-/// The most bytes that one estimated step of a write stores.
-const STEP_BYTES_MAX: u64 = 4 << 10;
 /// The time between two checks for room in the process.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest that a follower waits for room for one entry.
@@ -132,6 +130,19 @@ impl MemoryHeadroom {
         has_room
     }
 
+    /// Whether work that holds `taken_bytes` can have `bytes` more. If not, asks for the room that its repeat may need.
+    pub(super) fn has_room_for_step(self, bytes: u64, taken_bytes: u64) -> bool {
+        let has_room = self.has_room_for(bytes) || {
+            // What earlier work has freed may still be resident.
+            self.0.and_then(|memory| memory.release_empty_pages).inspect(|release| release());
+            self.has_room_for(bytes)
+        };
+        if !has_room {
+            self.ask_for_room(2 * taken_bytes);
+        }
+        has_room
+    }
+
     /// Returns how much a write may add now, beside writes in flight that add `reserved_bytes`.
     pub fn growth_max(self, reserved_bytes: u64) -> u64 {
         self.0.map_or(u64::MAX, |memory| {
@@ -169,7 +180,7 @@ impl MemoryHeadroom {
 
     /// Whether an entry of so many `steps` is large, and might not fit beside what views of `state` retain.
     pub(crate) fn lacks_room_for(self, state: &ShardStateMachine, entry: &TimestampedLogCommands, steps: u64) -> bool {
-        let by_steps = steps.saturating_mul(STEP_BYTES_MAX);
+        let by_steps = steps.saturating_mul(limits::STEP_BYTES_MAX);
         let Some(memory) = self.0.filter(|_| SMALL_WRITE_BYTES < by_steps && state.has_views()) else { return false };
         let by_arguments =
             entry.commands.iter().map(ShardStateMachine::growth_by_arguments).fold(0, u64::saturating_add);

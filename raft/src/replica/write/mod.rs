@@ -1,6 +1,7 @@
 //! The write path of a leader: admission, batching, scripts and eviction, up to the proposal.
 
 mod ahead;
+pub(crate) mod budget;
 pub mod capacity;
 mod entry;
 pub(crate) mod error;

@@ -8,7 +8,7 @@
 //! Until the [window](super::window) has room for an entry, arriving commands are batched; then the shard waits for its
 //! turn, shared with the node's other shards ([`ProposalPacer`]). So a single client never waits, and sixty-four clients
 //! share one entry, one write and one fsync. Commands enter entries, and entries the log, in submission order (decision
-//! 23).
+//! 23). Only keep-alives overtake scripts, in an entry of their own.
 //!
 //! A queued command whose client gave up is dropped, and so certainly not applied; once it is in an entry, its outcome
 //! is unknown until the reply. [`ProposalWithdrawalFlag`], which exactly one side takes, distinguishes the two cases.
@@ -31,9 +31,12 @@ use openraft::{Raft, ServerState};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
 use steadfast_io::wal::{GroupLog, WalReservation};
+use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::direct::DirectRole;
 use steadfast_state::entry::eviction::EVICTION_BYTES;
 use steadfast_state::entry::reply::LogCommandReply;
+use steadfast_state::entry::request::KeyCommand;
+use steadfast_state::entry::session::SessionOperation;
 use steadfast_state::entry::{LogCommand, TimestampedLogCommands, codec};
 use steadfast_state::machine::ShardStateMachine;
 use steadfast_state::machine::effects::ResolvedEntry;
@@ -124,6 +127,7 @@ struct WindowSignals {
     has_room: Notify,
     /// Whether a script is queued. If it must wait for the window, the commands that arrive meanwhile can join it.
     has_script: AtomicBool,
+    has_keep_alive: AtomicBool,
 }
 
 impl InflightProposalBytes {
@@ -263,6 +267,7 @@ impl Proposer {
         if command.has_scripts() {
             self.signals.has_script.store(true, Ordering::Relaxed);
         }
+        let keeps_alive = is_keep_alive(&command);
         self.pacer.record_queued(clients);
         if let Err(error) = self.queue.try_send(Proposal { command, waiting }) {
             self.pacer.record_dequeued(clients);
@@ -272,6 +277,9 @@ impl Proposer {
             };
             // The replica has just stopped; the command can be rerouted.
             drop(refused.waiting.reply.send(Err(ProposalError::NotLeader)));
+        }
+        if keeps_alive {
+            self.signals.has_keep_alive.store(true, Ordering::Release);
         }
         Ok(ProposalHandle { claim, reply })
     }
@@ -302,6 +310,11 @@ impl ProposeLoop {
 
             // A batch takes several entries only if its scripts write more than fits into one.
             loop {
+                if self.signals.has_keep_alive.load(Ordering::Acquire)
+                    && batch.iter().any(|it| it.command.has_scripts())
+                {
+                    Box::pin(self.propose_keep_alives(&mut batch)).await;
+                }
                 batch = self.propose_batch(batch).await;
                 if !self.owed_pause.is_zero() {
                     // The commands that are left have been checked against the present locks, which an interruption
@@ -316,6 +329,33 @@ impl ProposeLoop {
 
             self.signals.is_full.store(false, Ordering::SeqCst);
             self.signals.has_room.notify_waiters();
+        }
+    }
+
+    /// Proposes the keep-alives of `batch` and of the queue, so that a session waits for no script that has yet to begin.
+    async fn propose_keep_alives(&mut self, batch: &mut Vec<Proposal>) {
+        // The batch has been checked against the present locks, and the queue has not.
+        if self.is_locked() || batch.iter().any(|it| is_direct_part(&it.command)) {
+            return;
+        }
+        self.signals.has_keep_alive.swap(false, Ordering::Acquire);
+        let room = limits::PROPOSALS_INFLIGHT_MAX.saturating_sub(self.left_over.len());
+        self.left_over.extend(std::iter::from_fn(|| self.queue.try_recv().ok()).take(room));
+        let mut ahead = Vec::from_iter(batch.extract_if(.., |it| is_keep_alive(&it.command)));
+        for next in mem::take(&mut self.left_over) {
+            if limits::ENTRY_COMMANDS_MAX <= ahead.len() || !is_keep_alive(&next.command) {
+                self.left_over.push_back(next);
+                continue;
+            }
+            self.pacer.record_dequeued(1);
+            if next.waiting.claim.try_claim() {
+                ahead.push(next);
+            } else {
+                self.inflight.release(next.waiting.bytes);
+            }
+        }
+        if !ahead.is_empty() {
+            self.propose_batch(ahead).await;
         }
     }
 
@@ -455,7 +495,7 @@ impl ProposeLoop {
         let mut batch = Vec::with_capacity((self.queue.len() + 1).min(limits::ENTRY_COMMANDS_MAX));
         let mut bytes = HEADER_BYTES;
         let mut steps = 0;
-        let mut dequeued = 0;
+        let (mut dequeued, mut has_slow_script) = (0, false);
         // This copy of the state has the locks that the next command will meet.
         let mut locked = self.is_locked().then(|| self.replica.read_content().state.clone());
         loop {
@@ -466,7 +506,8 @@ impl ProposeLoop {
             let Some(next) = next.or_else(|| self.queue.try_recv().ok()) else { break };
             let its_steps = ShardStateMachine::estimate_steps_by_arguments(&next.command);
             let fits = bytes + next.waiting.bytes <= limits::ENTRY_BYTES_MAX
-                && steps + its_steps <= limits::GATHERED_STEPS_MAX;
+                && steps + its_steps <= limits::GATHERED_STEPS_MAX
+                && !(has_slow_script && next.command.has_scripts());
             let full = batch.len() == limits::ENTRY_COMMANDS_MAX || !batch.is_empty() && !fits;
             if full {
                 if was_parked {
@@ -499,6 +540,7 @@ impl ProposeLoop {
             if !reply.is_closed() && claim.try_claim() {
                 bytes += its_bytes;
                 steps += its_steps;
+                has_slow_script |= is_slow_script(&next.command);
                 // Behind a command that unlocks slots, the parked commands can go into this very entry.
                 if next.command.finished_part().zip(locked.as_mut()).is_some_and(|(id, state)| state.drop_part(id)) {
                     self.parked.drain(..).rev().for_each(|it| self.unparked.push_front(it));
@@ -667,6 +709,17 @@ impl ProposeLoop {
         // The client may have gone.
         drop(proposal.reply.send(Err(why)));
     }
+}
+
+fn is_keep_alive(command: &LogCommand) -> bool {
+    let commands = command.as_write_request().map_or(&[][..], |it| &it.commands);
+    matches!(commands, [KeyCommand::Session(it)] if matches!(it.operation, SessionOperation::KeepAlive(_)))
+}
+
+/// Whether a command's trial has shown that it needs more than a brief run.
+fn is_slow_script(command: &LogCommand) -> bool {
+    let options = command.as_write_request().and_then(|it| it.batch_options());
+    options.is_some_and(|it| matches!(it.script_time, ScriptTimeLimit::AfterTrial(_)))
 }
 
 fn is_direct_part(command: &LogCommand) -> bool {

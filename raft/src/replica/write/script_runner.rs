@@ -20,7 +20,7 @@ use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::{Failure, FailureKind};
-use steadfast_state::limit::KILLED;
+use steadfast_state::limit::{KILLED, OVER_BUDGET};
 use tokio::time::{Instant, sleep};
 
 use super::headroom::MemoryHeadroom;
@@ -94,6 +94,11 @@ impl ScriptRunner {
 
     pub fn host(&self) -> &Arc<ScriptHost> {
         &self.host
+    }
+
+    /// Returns for how long the scripts of one entry may run, on a machine that gives them half of a core.
+    pub(super) fn entry_time_max(&self) -> Duration {
+        2 * (limits::SCRIPTS_TIME_MAX + self.limits.time_max)
     }
 
     /// Returns what runs the scripts of one entry or commit, on the calling thread. They share a budget of time.
@@ -246,7 +251,9 @@ impl TrialVerdict {
             return Self::Answer(answer);
         }
         match result {
-            Some(result) if result.was_undone_by(FailureKind::Slow) => Self::Answer(result),
+            Some(result) if result.was_undone_by(FailureKind::Slow) || result == WriteResult::Undone(OVER_BUDGET) => {
+                Self::Answer(result)
+            }
             Some(result) if batch.can_run_on_views() && !result.was_undone_by(FailureKind::Locked) => {
                 Self::Answer(result)
             }

@@ -65,12 +65,14 @@ impl ProposeLoop {
         }
         let replica = Arc::clone(&self.replica);
         let run = move || {
-            let (mut resolved, reservations) = replica.expand_scripts(state, entry, None);
+            let (mut resolved, reservations) = replica.expand_scripts(state, entry, None)?;
             replica.count_lookups(std::mem::take(&mut resolved.lookups), &replica.read_content().state);
             Ok::<_, io::Error>((resolved, reservations))
         };
         let started = Instant::now();
+        *self.replica.scripts_began_at.lock() = Some(started);
         let effects = self.replica.blocking_thread().run(run).await;
+        *self.replica.scripts_began_at.lock() = None;
         *self.replica.script_time.lock() += started.elapsed();
         effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
     }
@@ -112,6 +114,13 @@ impl Shard {
         *self.inner.replica.script_time.lock()
     }
 
+    /// Returns for how long scripts have held up the writes of this replica beyond any time that their limits explain.
+    pub(crate) fn scripts_overdue_for(&self) -> Duration {
+        let replica = &self.inner.replica;
+        let running_for = replica.scripts_began_at.lock().map_or(Duration::ZERO, |at| at.elapsed());
+        running_for.saturating_sub(replica.script_runner.entry_time_max())
+    }
+
     /// Tries a batch whose brief run was too short on a copy of the state, while writes go on. That run was logged, so
     /// the copy has all that was acknowledged before the batch came.
     pub(crate) async fn try_slow_scripts(
@@ -129,7 +138,7 @@ impl Shard {
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
             let _turn = turn;
-            let mut resolved = replica.expand_scripts(state, entry, of_scripts).0;
+            let Ok((mut resolved, _)) = replica.expand_scripts(state, entry, of_scripts) else { return Ok(None) };
             if is_answer {
                 replica.count_lookups(resolved.lookups, &replica.read_content().state);
             }
@@ -148,7 +157,7 @@ impl SharedReplicaState {
         mut state: ShardStateMachine,
         entry: TimestampedLogCommands,
         trial: Option<TrialControl>,
-    ) -> (ResolvedEntry, Vec<GrowthReservation>) {
+    ) -> io::Result<(ResolvedEntry, Vec<GrowthReservation>)> {
         let capacity = self.capacity.clone();
         let cursors = Arc::clone(&self.cursors);
         let (bytes, deadline_bytes) = (state.bytes(), state.deadline_bytes());
@@ -181,8 +190,8 @@ impl SharedReplicaState {
             reservations.push(reservation);
             (result, stage)
         };
-        let resolved = state.expand_scripts_into_writes(entry, &mut run);
-        (resolved, reservations)
+        let resolved = self.capacity.work_budgets().try_work(move || state.expand_scripts_into_writes(entry, &mut run));
+        Ok((resolved.or(Err(io::ErrorKind::OutOfMemory))?, reservations))
     }
 }
 

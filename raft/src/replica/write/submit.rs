@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::raft::ClientWriteResult;
+use steadfast_codec::budget::OverBudget;
 use steadfast_io::wal::WalReservation;
 use steadfast_state::entry::reply::LogCommandResult;
 use steadfast_state::entry::tag::{TaggedCommand, encode_tagged_entry};
@@ -140,9 +141,12 @@ impl Shard {
         command: &LogCommand,
         growth_max: u64,
         turn: OwnedMutexGuard<()>,
-    ) -> (MemoryGrowth, OwnedMutexGuard<()>) {
+    ) -> (Result<MemoryGrowth, OverBudget>, OwnedMutexGuard<()>) {
+        let budgets = self.inner.replica.capacity.work_budgets().clone();
         let (state, command) = (self.read_applied_state().state.clone(), command.clone());
-        let trial = move || Ok::<_, io::Error>((state.measure_growth_by_dry_run(&command, growth_max), turn));
+        let trial = move || {
+            Ok::<_, io::Error>((budgets.try_work(|| state.measure_growth_by_dry_run(&command, growth_max)), turn))
+        };
         self.inner.replica.blocking_thread().run(trial).await.expect("a panic in a trial is one of its request")
     }
 

@@ -24,6 +24,7 @@ use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
 use crate::replica::workspaces::{HoldGrant, HoldOptions};
+use crate::replica::write::budget::WorkBudgets;
 use crate::replica::write::script_runner::{ScriptRunner, TrialControl};
 use crate::routing::RequestRouter;
 
@@ -71,7 +72,7 @@ pub(super) struct ExecutedRequest {
 
 impl ExecutedRequest {
     pub(super) fn has_lost_workspace(&self) -> bool {
-        self.result == Err(CrossShardError::Interrupted(Interruption::WorkspaceLost))
+        matches!(self.result, Err(CrossShardError::Interrupted(why)) if Interruption::WorkspaceLost <= why)
     }
 }
 
@@ -183,7 +184,7 @@ impl<'a> BatchExecutor<'a> {
         let runner = replicas.script_runner.clone();
         let trial = self.trial.clone();
         let is_final = trial.is_none() || requests.iter().all(|it| it.can_run_on_views());
-        let growth_max = replicas.trial_growth_max();
+        let (growth_max, budgets) = (replicas.trial_growth_max(), replicas.work_budgets());
         let cursors = ShardScanCursors::new(Arc::clone(&replicas.cursors), table.cluster_map().cluster(), &shards);
         let (release, now) = (self.options.release, meta.time().current_log_time()?);
         let namespaces = Arc::clone(table.cluster_map().namespaces());
@@ -192,7 +193,12 @@ impl<'a> BatchExecutor<'a> {
         let mut job = Job::start(ctx.io.disk.io_thread_mode(), move |caller| {
             let client = Box::new(WorkerClient { table, opened, caller });
             let shards = CrossShardKeyspace::new(client, cursors.into(), release, now).with_growth_max(growth_max);
-            run_requests(shards.with_quotas(namespaces, may_move_shares), &requests, &runner, trial.as_ref())
+            run_requests(
+                shards.with_quotas(namespaces, may_move_shares),
+                &requests,
+                (&runner, &budgets),
+                trial.as_ref(),
+            )
         });
         loop {
             let answer = match job.next_event().await? {
@@ -303,14 +309,15 @@ impl<'a> BatchExecutor<'a> {
 fn run_requests(
     mut shards: CrossShardKeyspace,
     requests: &[Arc<WriteRequest>],
-    runner: &ScriptRunner,
+    (runner, budgets): (&ScriptRunner, &WorkBudgets),
     trial: Option<&TrialControl>,
 ) -> ExecutedBatch {
     let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(BATCH_TIME_MAX);
     let (mut results, mut reply_bytes) = (Vec::with_capacity(requests.len()), 0);
     for request in requests {
         let before = shards.written_bytes();
-        let result = shards.run_request(request, &mut runner.for_batch(trial.cloned()));
+        let result = budgets.try_work(|| shards.run_request(request, &mut runner.for_batch(trial.cloned())));
+        let result = result.unwrap_or(Err(CrossShardError::Interrupted(Interruption::OverBudget)));
         reply_bytes += result.as_ref().map_or(0, |it| it.weighed_bytes(limits::REPLY_ITEM_BYTES));
         let executed = ExecutedRequest { result, has_written: before < shards.written_bytes() };
         let is_lost = executed.has_lost_workspace();

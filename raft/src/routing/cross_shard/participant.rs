@@ -134,8 +134,8 @@ impl RequestRouter {
 }
 
 pub(super) fn is_out_of_room(refusal: &RequestRefusal) -> bool {
-    use RequestRefusal::{DiskFull, KeyFull, LogFull, MemoryFull};
-    matches!(refusal, DiskFull { .. } | KeyFull { .. } | LogFull { .. } | MemoryFull { .. })
+    use RequestRefusal::{DiskFull, KeyFull, LogFull, MemoryFull, OverBudget};
+    matches!(refusal, DiskFull { .. } | KeyFull { .. } | LogFull { .. } | MemoryFull { .. } | OverBudget)
 }
 
 impl ShardCall for ParticipantRequest {

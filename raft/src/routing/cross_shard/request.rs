@@ -78,6 +78,10 @@ impl ShardRequest for CrossShardWrite<'_> {
         self.0.is_read_only() || self.0.batch_options().is_some() && !self.0.calls().any(|call| call.is_write())
     }
 
+    fn may_harm_leader(&self) -> bool {
+        self.0.may_harm_leader()
+    }
+
     fn count_arrival(&self, router: &RequestRouter, target: &RequestRoute, _forwarding: ForwardingMode) {
         let owners =
             self.0.keys().take(COUNTED_KEYS_MAX).map(|key| target.table.shard_for_slot(Slot::for_key_bytes(key)));
@@ -148,6 +152,9 @@ impl RequestRouter {
                 AttemptOutcome::Interrupted(Interruption::MovesShares) => {
                     plan = RetryPlan { runs_alone: true, may_move_shares: true, ..plan };
                     continue;
+                }
+                AttemptOutcome::Interrupted(Interruption::OverBudget) => {
+                    return Err(self.replicas.over_budget_refusal().into());
                 }
                 AttemptOutcome::Interrupted(Interruption::WorkspaceLost) => plan.runs_alone = true,
                 AttemptOutcome::Interrupted(Interruption::Unavailable(shard)) => {
@@ -306,6 +313,9 @@ impl RequestRouter {
                     self.wait_for_participant(shard, deadline).await?;
                 }
                 Some(Err(CrossShardError::Interrupted(Interruption::Following))) => return Err(FOLLOWING.into()),
+                Some(Err(CrossShardError::Interrupted(Interruption::OverBudget))) => {
+                    return Err(self.replicas.over_budget_refusal().into());
+                }
                 Some(Err(CrossShardError::Interrupted(Interruption::WorkspaceLost))) => {}
                 // The coordinator's batches run such a request, and find out what keeps the shards from being held.
                 None if is_answer && HOLD_TIME_MIN * VIEW_HOLD_MULTIPLE_MAX <= hold_time => return ended(None),

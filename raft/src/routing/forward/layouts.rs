@@ -54,7 +54,8 @@ layout!(enum FreshnessGuarantee, "guarantee" {
     2 => Stale { staleness: MILLIS64 },
 });
 
-// Rights are checked before a request is forwarded, so `Forbidden` never travels. For `Misplaced`, see `encode_error`.
+// Rights are checked before a request is forwarded, so `Forbidden` never travels, and nor does `LeadersLost`.
+// For `Misplaced`, see `encode_error`.
 layout!(enum RequestRefusal, "refusal" {
     1 => NoCluster,
     2 => Bootstrapping { shard },
@@ -74,7 +75,8 @@ layout!(enum RequestRefusal, "refusal" {
     16 => Session(error),
     17 => Idempotency(error),
     20 => Restore(refusal),
-} except Forbidden, Misplaced);
+    21 => OverBudget,
+} except Forbidden, Misplaced, LeadersLost);
 layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits, 4 => Uploads, 5 => LargeReplies, 6 => Locks, 7 => Commits, 8 => ProcessMemory });
 
 layout!(enum UnknownOutcomeCause, "doubt" {

@@ -78,6 +78,7 @@ pub(super) mod request_tag {
     pub(crate) const QUOTA_USAGE: u8 = 23;
     pub(crate) const QUOTA_LOAN: u8 = 24;
     pub(crate) const QUOTA_NEEDS: u8 = 25;
+    pub(crate) const KEYS_OF_SLOT: u8 = 26;
 }
 
 pub(super) mod response_tag {
@@ -92,6 +93,7 @@ pub(super) mod response_tag {
     pub(crate) const STALE_PAGE: u8 = 8;
     pub(crate) const RESPONSE_OUTPUTS: u8 = 9;
     pub(crate) const SESSIONS: u8 = 21;
+    pub(crate) const KEYS_OF_SLOT: u8 = 26;
 }
 
 /// What precedes a forwarded request.
@@ -170,7 +172,9 @@ fn encode_error(error: &ServeAttemptError, out: &mut impl ByteSink) {
             LEADER.put(leader, out);
         }
         // Routes are of clients: what nodes ask one another is carried out or not.
-        ServeAttemptError::Failed(RequestError::Redirect(_)) => encode_error(&ServeAttemptError::Retry(None), out),
+        ServeAttemptError::Failed(
+            RequestError::Redirect(_) | RequestError::NotApplied(RequestRefusal::LeadersLost { .. }),
+        ) => encode_error(&ServeAttemptError::Retry(None), out),
         // Released nodes know no tag for it.
         &ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::Misplaced { shard })) => {
             (response_tag::RESPONSE_REFUSAL, RequestRefusal::NoLeader { shard, waited_ms: 0 }).put(out);

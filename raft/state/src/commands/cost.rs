@@ -259,6 +259,11 @@ impl RedisCall {
         matches!(self.cost().work, CommandWorkFormula::Fixed(0)) && self.args.len() <= FEW_ARGS_MAX
     }
 
+    /// Whether nothing in the call's arguments bounds the memory or the time that it takes.
+    pub fn may_take_much_memory(&self) -> bool {
+        self.copies_stored_data() || self.may_search_long() || self.as_script().is_some()
+    }
+
     /// Whether the call is a read that may visit far more items than it returns. Readers run it in the background; in
     /// the log it would block the shard.
     pub fn may_search_long(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Runs calls on a keyspace, within the budgets for replies and the limits of namespaces.
 
-use steadfast_codec::limits;
 use steadfast_codec::types::{Key, LogTime};
+use steadfast_codec::{budget, limits};
 
 use super::args::{CommandTarget, RedisArgParser};
 use super::{CommandHandler, CommandSpec};
@@ -85,9 +85,14 @@ pub(crate) fn run_call(
     if let Err(why) = keyspace.check_trial_limit(0) {
         return why.into();
     }
+    // Such calls run off the runtime, and may each build as much as an earlier one has discarded.
+    if !changes.to_free.is_empty() && call.copies_stored_data() {
+        changes.to_free.clear();
+    }
     let checkpoint = keyspace.savepoint_for_limits(|| quota_checked_keys(call), changes);
     let (revision, noted, changed) = (keyspace.revision(), changes.lookups.len(), changes.keys.len());
     let output = write_or_undo_if_reply_too_big(call, keyspace, changes, context);
+    budget::check();
     if (revision, noted) == (keyspace.revision(), changes.lookups.len()) && call.lookup_kind() == Some(LookupKind::Read)
     {
         keyspace.note_touches(&changes.lookups, call.db, call.keys());

@@ -124,7 +124,23 @@ pub enum MetaCommand {
     },
     /// A `Bootstrap` of a cluster that splits and merges its shards by itself. Since 0.7.
     BootstrapWithAutoShards(InitialClusterMap),
+    /// Replaces the reservations of stops. Ignored unless the map has the version `at`. Since 0.7.
+    ReserveStops {
+        at: SlotMapEpoch,
+        stops: Vec<StopReservation>,
+    },
 }
+
+/// Says that a node was told that it may stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StopReservation {
+    pub node: NodeId,
+    /// The start of the node that is meant. A later one is not about to stop.
+    pub boot: steadfast_codec::types::BootNumber,
+    pub at: LogTime,
+}
+
+steadfast_codec::layout!(struct StopReservation { node, boot, at });
 
 /// A value of `notify-keyspace-events`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -312,7 +312,7 @@ impl KeyCommand {
     }
 
     /// Returns the Redis call, if this command is one.
-    pub(crate) fn as_call(&self) -> Option<&RedisCall> {
+    pub fn as_call(&self) -> Option<&RedisCall> {
         if let Self::Call(call) = self { Some(call) } else { None }
     }
 

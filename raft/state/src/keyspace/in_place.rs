@@ -43,7 +43,6 @@ impl KeyspaceWriteView<'_> {
     /// Creates a string or pads it with zeros to `len_min` bytes, and changes it. It keeps its deadline and its flags.
     /// The caller has checked the key's type and the length.
     pub(crate) fn update_string(&mut self, key: &Key, len_min: usize, update: impl FnOnce(&mut [u8])) {
-        self.count_copy_of(key);
         let stored = self.get(key);
         let string = stored.and_then(StoredKeyValue::as_string);
         let bytes = string.map_or(&[][..], StoredString::value_bytes);
@@ -106,7 +105,6 @@ impl KeyspaceWriteView<'_> {
 
     fn change_deadline(&mut self, key: &Key, deadline: Option<LogTime>, keeps_revision: bool) {
         if let Some(before) = self.get(key).map(StoredKeyValue::revision) {
-            self.count_copy_of(key);
             self.changes.keep_earlier_version(|| self.keyspace.stored.get(key.sort_key()));
             let next = self.mark_changed(key);
             let replaced = self.keyspace.change_in_place(key, |stored| {

@@ -310,7 +310,7 @@ impl Keyspace {
     }
 
     /// Whether any key holds a value other than a string.
-    pub(crate) fn has_collections(&self) -> bool {
+    pub fn has_collections(&self) -> bool {
         0 < self.totals.collections
     }
 

@@ -450,6 +450,7 @@ impl Lifetime {
 
 impl StoredString {
     fn new(key: &[u8], value: FlatValue<'_>, revision: Revision, Lifetime { deadline, owner }: Lifetime) -> Self {
+        steadfast_codec::budget::check();
         let (value, metadata, form) = match value {
             FlatValue::String(bytes, metadata) => (bytes, metadata, 0),
             FlatValue::Packed(packed) => (packed.0, ValueMetadata::default(), IS_PACKED),

@@ -25,6 +25,8 @@ const UPLOAD_STEPS: u64 = limits::QUICK_STEPS_MAX + 1;
 const PIECE_STEPS: u64 = 256;
 /// Bytes of a shard's prepared writes in a two-phase commit that take one step of work to decode.
 const PART_BYTES_PER_STEP: u64 = 64;
+/// How many times its size a call may take to work on a collection: a short item takes a tree's node and a reply.
+const COLLECTION_WORK_FACTOR: u64 = 16;
 /// Estimated steps of work to choose and evict a key.
 const EVICTION_STEPS: u64 = 4;
 
@@ -88,7 +90,7 @@ impl ShardStateMachine {
             (Atomicity::Single, [KeyCommand::Delete(_)]) => true,
             // An existing number may gain a digit; that is no reason to reject increments.
             (Atomicity::Single, [KeyCommand::Increment(it)]) => self.keyspace.get(&it.key).is_some(),
-            _ => request.is_read_only(),
+            _ => request.is_read_only() && self.estimate_command_steps(command) <= limits::QUICK_TRIAL_STEPS_MAX,
         };
         if command.as_write_request().is_none_or(adds_nothing) {
             return MemoryGrowth::default();
@@ -132,6 +134,12 @@ impl ShardStateMachine {
         let sizes = keys.into_iter().map(|(db, key)| self.keyspace.string_bytes(db, key));
         let (sum, largest) = sizes.fold((0, 0), |(sum, largest), bytes| (sum + bytes, bytes.max(largest)));
         sum - largest
+    }
+
+    /// Returns the most that a request takes while it works on its collections, whose leaves it may copy.
+    pub fn collection_work_bytes_max(&self, request: &WriteRequest) -> u64 {
+        let keys: BTreeSet<_> = request.calls().flat_map(|call| call.keys().map(|key| (call.db, key))).collect();
+        COLLECTION_WORK_FACTOR * keys.into_iter().map(|(db, key)| self.keyspace.collection_bytes(db, key)).sum::<u64>()
     }
 
     /// Returns how much of the padding in [`Self::growth_by_arguments`] the strings have already.

@@ -16,7 +16,7 @@
 use std::sync::Arc;
 
 use steadfast_codec::types::{ReleaseVersion, Revision, Slot};
-use steadfast_codec::{Encode, limits};
+use steadfast_codec::{Encode, budget, limits};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ShardStateMachine;
@@ -30,6 +30,7 @@ use crate::entry::session::SessionError;
 use crate::entry::{LogCommand, TimestampedLogCommands, codec};
 use crate::keyspace::AppliedKeyChanges;
 use crate::keyspace::lookups::KeyLookups;
+use crate::limit;
 
 /// A log entry whose scripts have been replaced by their writes.
 #[derive(Debug)]
@@ -89,7 +90,8 @@ impl LogCommand {
 }
 
 impl ShardStateMachine {
-    /// Runs the scripts of an entry on this copy of the state, and replaces them with their writes.
+    /// Runs the scripts of an entry on this copy of the state, and replaces them with their writes. A command that
+    /// exceeds the [budget] ruins the copy, and so ends the entry. A script fails for that only if it is the first.
     pub fn expand_scripts_into_writes(
         &mut self,
         entry: TimestampedLogCommands,
@@ -105,44 +107,46 @@ impl ShardStateMachine {
         let mut scripts = commands.iter().filter(|command| command.has_scripts()).count();
         let (mut done, mut script_replies) = (Vec::with_capacity(commands.len()), Vec::new());
         let mut bytes = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
-        let mut commands = commands.into_iter();
-        while let Some(command) = commands.next() {
+        let (mut commands, mut overflow) = (commands.into_iter(), Vec::new());
+        for command in commands.by_ref() {
             let (mut instead, mut reply, mut its_pieces) = (None, None, Vec::new());
-            let noted = lookups.len();
+            let (noted, mut is_ruined) = (lookups.len(), false);
             if let LogCommand::Write(batch) = &command
                 && let Some(options) = batch.batch_options()
                 && batch.has_scripts()
             {
                 scripts -= 1;
-                let (calls, result) = self.run_script_batch_into_writes(batch, options, run, &mut lookups);
+                let before = self.revision();
+                let ran = budget::catch(|| self.run_script_batch_into_writes(batch, options, run, &mut lookups));
+                is_ruined = ran.is_err();
+                let undone = LogCommandResult::Write(WriteResult::Undone(limit::OVER_BUDGET));
+                let (calls, result) = ran.unwrap_or_else(|_| (batch_of_writes(Vec::new(), options), undone));
                 instead = Some(LogCommand::Write(upload_if_large(calls, batch, &mut its_pieces)));
-                reply = Some(ScriptOutcome { result, applied: self.revision() });
+                reply = Some(ScriptOutcome { result, applied: if is_ruined { before } else { self.revision() } });
             } else if 0 < scripts {
                 // Later commands see its effects.
-                self.apply_command(&command, &mut changes);
+                is_ruined = budget::catch(|| self.apply_command(&command, &mut changes)).is_err();
             }
             bytes += codec::command_encoded_len(instead.as_ref().unwrap_or(&command));
             // An upload ends the entry, so that only one is in memory.
-            if (limits::ENTRY_BYTES_MAX < bytes || !pieces.is_empty()) && !done.is_empty() {
-                let overflow = [command].into_iter().chain(commands).collect();
+            if (limits::ENTRY_BYTES_MAX < bytes || !pieces.is_empty() || is_ruined) && !done.is_empty() {
+                overflow.push(command);
                 lookups.truncate(noted);
-                return ResolvedEntry {
-                    pieces,
-                    entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
-                    script_replies,
-                    overflow,
-                    lookups,
-                };
+                break;
             }
             pieces = its_pieces;
             done.push(instead.unwrap_or(command));
             script_replies.push(reply);
+            if is_ruined {
+                break;
+            }
         }
+        overflow.extend(commands);
         ResolvedEntry {
             pieces,
             entry: TimestampedLogCommands { stamp, expired_max, eviction, commands: done },
             script_replies,
-            overflow: Vec::new(),
+            overflow,
             lookups,
         }
     }
@@ -155,23 +159,8 @@ impl ShardStateMachine {
         run: &mut ScriptRunnerFn<'_>,
         lookups: &mut KeyLookups,
     ) -> (WriteRequest, LogCommandResult) {
-        // The sender's cluster map may lag, and a script's writes follow the rules of no earlier release.
-        let release = options.release.max(ReleaseVersion::PREVIOUS);
-        let instead = |calls: Vec<RedisCall>| {
-            let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
-            let BatchExecutionContext { item_bytes_min, visits_max, value_bytes_max, seed, .. } = *options;
-            let options = BatchExecutionContext {
-                release,
-                output_bytes_max,
-                item_bytes_min,
-                visits_max,
-                value_bytes_max,
-                seed,
-                ..Default::default()
-            };
-            WriteRequest::batch(Vec::new(), calls, options)
-        };
-        self.keyspace.upgrade_release(release);
+        let instead = |calls| batch_of_writes(calls, options);
+        self.keyspace.upgrade_release(release_of_writes(options));
         if self.is_write_blocked(batch) {
             return (instead(Vec::new()), LogCommandResult::Locked);
         }
@@ -211,6 +200,27 @@ impl ShardStateMachine {
             None => ScriptKeyScope::Nowhere,
         }
     }
+}
+
+/// The sender's cluster map may lag, and a script's writes follow the rules of no earlier release.
+fn release_of_writes(options: &BatchExecutionContext) -> ReleaseVersion {
+    options.release.max(ReleaseVersion::PREVIOUS)
+}
+
+/// Returns what is logged in place of a batch with these `options`, whose scripts have made these `calls`.
+fn batch_of_writes(calls: Vec<RedisCall>, options: &BatchExecutionContext) -> WriteRequest {
+    let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
+    let BatchExecutionContext { item_bytes_min, visits_max, value_bytes_max, seed, .. } = *options;
+    let options = BatchExecutionContext {
+        release: release_of_writes(options),
+        output_bytes_max,
+        item_bytes_min,
+        visits_max,
+        value_bytes_max,
+        seed,
+        ..Default::default()
+    };
+    WriteRequest::batch(Vec::new(), calls, options)
 }
 
 /// Returns the `writes` of `batch` as they go into an entry. Writes that are too large for an entry are added to

@@ -279,6 +279,7 @@ impl ReferenceStateModel {
             | MetaCommand::BackupStored(_)
             | MetaCommand::JobReported(_)
             | MetaCommand::RetireJob(_)
+            | MetaCommand::ReserveStops { .. }
             | MetaCommand::Restore(_)
             | MetaCommand::RaiseRevision(_)
             | MetaCommand::CompareStates

@@ -102,6 +102,17 @@ fn large_results_are_refused_before_they_are_built() {
 }
 
 #[test]
+fn an_entry_keeps_only_the_last_of_the_temporary_keys_that_it_has_deleted() {
+    let (mut state, release) = (state_filled_by(&[]), ReleaseVersion::LATEST);
+    run(&mut state, release, &format!("RPUSH {{t}}ids{}", " 1".repeat(2_000)));
+    let commands =
+        ["SORT {t}ids BY nosort STORE {t}copy", "DEL {t}copy"].repeat(5).into_iter().map(|it| batch(release, it));
+    let entry =
+        TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands: commands.collect() };
+    assert_eq!(state.apply(&entry).changes.to_free.len(), 1);
+}
+
+#[test]
 fn touching_and_returning_a_large_item_copies_nothing() {
     let (mut state, release) = (state_filled_by(&[]), ReleaseVersion::LATEST);
     run(&mut state, release, "SETRANGE k 2000000 x");
@@ -132,7 +143,7 @@ fn a_bit_of_a_large_string_is_little_work_unless_a_view_shares_it() {
 }
 
 #[test]
-fn copies_of_many_strings_end_a_trial_and_changes_of_one_do_not() {
+fn copies_of_many_strings_call_for_a_trial_and_changes_of_one_do_not() {
     let (mut state, release) = (state_filled_by(&[]), ReleaseVersion::LATEST);
     let keys = ["a", "b", "c", "d"];
     for key in keys {
@@ -142,12 +153,7 @@ fn copies_of_many_strings_end_a_trial_and_changes_of_one_do_not() {
         for (keys, fits) in [(keys, false), (["a"; 4], true)] {
             let options = BatchExecutionContext { release, output_bytes_max: 4 << 20, ..Default::default() };
             let request = WriteRequest::batch(Vec::new(), keys.map(|key| call_for_key(command, key)), options);
-            assert_eq!(state.rewritten_string_bytes(&request) == 0, fits);
-            assert_eq!(
-                state.measure_growth_by_dry_run(&LogCommand::Write(request), 1 << 20).bytes < 100,
-                fits,
-                "{command}"
-            );
+            assert_eq!(state.rewritten_string_bytes(&request) == 0, fits, "{command}");
         }
     }
 }

@@ -1,9 +1,10 @@
 //! `POST /v1/mget` and `POST /v1/batch`: many keys at once.
 //!
 //! Each item is routed like a separate request; concurrent items for one leader share frames and
-//! Raft entries. Items of one slot run sequentially, so they apply in order even across a failover.
+//! Raft entries. Items of one slot run sequentially, so they apply in order even across a failover. Consecutive reads
+//! among them share one request, and so do consecutive writes that have no condition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,7 +25,7 @@ use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, ReadConsistency, ReportedValue, RequestError, ResponseHeader, ShardResponse,
 };
 use steadfast_service::Node;
-use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 
@@ -174,10 +175,21 @@ async fn execute_all(
     }
     let slots = stream::iter(slots.into_values()).map(|items| async move {
         let mut done = Vec::with_capacity(items.len());
-        for (at, typed) in items {
-            let node = node.for_batch_item(at);
-            let carried_out = execute_item(&node, typed, consistency, deadline, values);
-            done.push((at, Box::pin(carried_out).await));
+        let mut run_max = items.len();
+        while let rest @ [(at, first), ..] = &items[done.len()..] {
+            let run = &rest[..run_length(node, rest).min(run_max)];
+            let results = if run.len() == 1 {
+                run_max = run_max.max(2);
+                vec![
+                    Box::pin(execute_item(&node.for_batch_item(*at), first.clone(), consistency, deadline, values))
+                        .await,
+                ]
+            } else {
+                let results = Box::pin(execute_run(node, run, consistency, deadline, values)).await;
+                run_max = if results.is_empty() { run.len() / 2 } else { 2 * results.len() };
+                results
+            };
+            done.extend(run.iter().map(|(at, _)| *at).zip(results));
         }
         done
     });
@@ -190,6 +202,49 @@ async fn execute_all(
     let mut response = json_response(StatusCode::OK, &ManyAnswer { results });
     response.headers_mut().insert(FAILED, failed.into());
     response
+}
+
+/// Returns how many of the first items of a slot can share one request. Its writes share a revision, so their keys differ.
+fn run_length(node: &Node, items: &[(usize, ParsedOp)]) -> usize {
+    let is_read = |(_, (command, _)): &(usize, ParsedOp)| matches!(command, KeyCommand::Get(_));
+    if is_read(&items[0]) {
+        return items.iter().take_while(|it| is_read(it)).count();
+    }
+    let mut keys = BTreeSet::new();
+    let writes = items.iter().take_while(|it @ (_, (command, predicate))| {
+        !node.has_modifiers() && !is_read(it) && predicate.is_none() && keys.insert(command.key())
+    });
+    writes.count().max(1)
+}
+
+/// Runs several items as one request, and returns the results of some of the first. None: it has changed nothing, and
+/// fewer items must be tried, to find the one that fails.
+async fn execute_run(
+    node: &Node,
+    run: &[(usize, ParsedOp)],
+    consistency: ReadConsistency,
+    deadline: Instant,
+    values: &ResponseValueBudget,
+) -> Vec<Item> {
+    let commands = run.iter().map(|(_, (command, _))| command);
+    if let (_, (KeyCommand::Get(_), _)) = run[0] {
+        if values.is_exhausted() {
+            return commands.map(|_| exhaust_budget_and_fail_item(values)).collect();
+        }
+        let keys = commands.filter_map(KeyCommand::key).cloned().collect();
+        let Ok(read) = node.keys().get_some(keys, consistency, deadline).await else { return Vec::new() };
+        let bytes_of = |found: &Option<FoundKey>| Some(found.as_ref()?.string_value()?.as_bytes().len());
+        let fitting = read.body.iter().take_while(|found| bytes_of(found).is_none_or(|it| !values.must_wait_for(it)));
+        return fitting.map(|found| get_result_to_item(found.as_ref(), &read.header, values)).collect();
+    }
+    let request = WriteRequest::transaction(Vec::new(), commands.clone().cloned().collect(), Vec::new(), 0);
+    match kv::write_and_get_ttl_if_bound_hit(node, request, deadline).await {
+        Ok((ShardResponse { header, body: WriteResult::Executed { results, .. }, .. }, _)) => {
+            results.iter().map(|result| written_item(result, &header)).collect()
+        }
+        Err(error @ RequestError::Unknown(_)) => vec![request_error_item(&error, RequestKind::Write, node); run.len()],
+        Ok(_) | Err(RequestError::NotApplied(_) | RequestError::Redirect(_)) => Vec::new(),
+    }
 }
 
 impl ResponseValueBudget {
@@ -254,7 +309,7 @@ async fn execute_item(
             values.left.store(1, Relaxed);
         }
         return match read {
-            Ok(read) => get_result_to_item(&read, values),
+            Ok(read) => get_result_to_item(read.body.as_ref(), &read.header, values),
             Err(error) => request_error_item(&error, RequestKind::Read, node),
         };
     }
@@ -265,9 +320,9 @@ async fn execute_item(
 }
 
 /// Returns what a read found, if it fits the response.
-fn get_result_to_item(read: &ShardResponse<Option<FoundKey>>, values: &ResponseValueBudget) -> Item {
-    let Some(found) = &read.body else {
-        return applied_item(404, &read.header, OpResult::Get(GetResult::default()));
+fn get_result_to_item(found: Option<&FoundKey>, header: &ResponseHeader, values: &ResponseValueBudget) -> Item {
+    let Some(found) = found else {
+        return applied_item(404, header, OpResult::Get(GetResult::default()));
     };
     let value = match &found.content {
         ReportedValue::Value(value) => value.as_bytes(),
@@ -278,7 +333,7 @@ fn get_result_to_item(read: &ShardResponse<Option<FoundKey>>, values: &ResponseV
     }
     let left_ms = found.expires_in.map(|ttl| ttl.0);
     let result = ops::get_result(value, found.revision, left_ms);
-    applied_item(200, &read.header, OpResult::Get(result))
+    applied_item(200, header, OpResult::Get(result))
 }
 
 /// Marks the response as full. Later, smaller values are refused too, so the result does not depend
@@ -291,15 +346,7 @@ fn exhaust_budget_and_fail_item(values: &ResponseValueBudget) -> Item {
 
 fn write_result_to_item(written: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Item {
     match &written.body {
-        WriteResult::Executed { results, .. } => {
-            let result = ops::to_op_result(&results[0], &written.header);
-            let status = match &result {
-                OpResult::Put(put) if put.created => 201,
-                OpResult::Delete(_) => 204,
-                OpResult::Get(_) | OpResult::Put(_) | OpResult::Incr(_) => 200,
-            };
-            applied_item(status, &written.header, result)
-        }
+        WriteResult::Executed { results, .. } => written_item(&results[0], &written.header),
         WriteResult::Aborted { reason, .. } => problem_item(&kv::abort_problem(*reason, ends_in_ms)),
         WriteResult::Undone(_) => unreachable!("only a batch is undone"),
         WriteResult::ConditionFailed { current } => {
@@ -314,6 +361,16 @@ fn write_result_to_item(written: &ShardResponse<WriteResult>, ends_in_ms: Option
             item
         }
     }
+}
+
+fn written_item(result: &KeyCommandResult, header: &ResponseHeader) -> Item {
+    let result = ops::to_op_result(result, header);
+    let status = match &result {
+        OpResult::Put(put) if put.created => 201,
+        OpResult::Delete(_) => 204,
+        OpResult::Get(_) | OpResult::Put(_) | OpResult::Incr(_) => 200,
+    };
+    applied_item(status, header, result)
 }
 
 fn request_error_item(error: &RequestError, wanted: RequestKind, node: &Node) -> Item {

@@ -18,6 +18,7 @@ use steadfast_client::api::command::{CommandAnswer, CommandRequest};
 use steadfast_client::api::dev::DevNodesView;
 use steadfast_client::api::diagnostics::Diagnostics;
 use steadfast_client::api::health::{ClusterStatus, Examination};
+use steadfast_client::api::health::{StopRequest, StopView};
 use steadfast_client::api::incr::{IncrAnswer, IncrRequest};
 use steadfast_client::api::jobs::{JobReportRequest, JobsView};
 use steadfast_client::api::library::{LibraryAnswer, LibraryRequest};
@@ -596,6 +597,12 @@ pub(super) const ROUTES: &[HttpRoute] = &[
     declare_route("POST", "/v1/cluster/nodes/{id}/undrain", "undrainNode", UNDRAIN)
         .summary("Returns a drained node to service.")
         .with_node_change_docs(),
+    declare_route("POST", "/v1/cluster/stops", "reserveStop", call!(control::stops::reserve_stop))
+        .summary("Reserves a node's stop for 30 s, unless a node has a reservation that the request does not name.")
+        .body(json_body::<StopRequest>())
+        .parameters(&["timeout"])
+        .responses(&[ok_json_response::<StopView>("Whether the stop is reserved, and who else is about to stop.")])
+        .error_statuses(&[400, 404, 408, 413, 415, 503, 504]),
     declare_route("POST", "/v1/placement/pause", "pausePlacement", PAUSE)
         .summary("Pauses replica moves.")
         .with_cluster_change_docs(),

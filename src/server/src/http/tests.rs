@@ -39,6 +39,37 @@ fn every_route_about_keys_takes_a_database() {
 }
 
 #[test]
+fn items_of_one_slot_share_requests_and_keep_their_order_and_their_own_results() {
+    run_test_on_in_memory_http(1, async |connection| {
+        let keys = Vec::from_iter((0..1_000).map(|it| format!("{{cart}}:{it}")));
+        let put = |key: &str, value: &str| json!({ "put": { "key": key, "value": value } });
+        let field = |answer: &Value, name: &str| {
+            Vec::from_iter(answer["results"].as_array().unwrap().iter().map(|it| it[name].clone()))
+        };
+        let stored =
+            send(connection, "POST /v1/batch", json!({ "ops": Vec::from_iter(keys.iter().map(|it| put(it, "x"))) }))
+                .await;
+        assert_eq!(field(&stored, "status"), vec![json!(201); 1_000]);
+        assert!(field(&stored, "applied").windows(2).all(|it| it[0] == it[1]), "they were one write");
+        let found = send(connection, "POST /v1/mget", json!({ "keys": keys })).await;
+        assert_eq!(field(&found, "status"), vec![json!(200); 1_000]);
+
+        let (get, incr) = (|key: &str| json!({ "get": { "key": key } }), |key: &str| json!({ "incr": { "key": key } }));
+        let ops = [
+            put("{cart}a", "1"),
+            incr("{cart}:0"),
+            put("{cart}b", "2"),
+            incr("{cart}a"),
+            get("{cart}a"),
+            get("{cart}c"),
+        ];
+        let mixed = send(connection, "POST /v1/batch", json!({ "ops": ops })).await;
+        assert_eq!(field(&mixed, "status"), [201, 409, 201, 200, 200, 404], "{mixed}");
+        assert_eq!(mixed["results"][4]["result"]["get"]["value"], "2");
+    });
+}
+
+#[test]
 fn an_export_leaves_out_ephemeral_keys_which_a_listing_shows() {
     run_test_on_in_memory_http(2, async |connection| {
         let session = connection.request_text("admin", "POST /v1/sessions?ttl=1h", "").await;

@@ -25,6 +25,11 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(20)).with_retries(3);
 
+/// The most that waits in a socket before it is sent. A container is charged for that too, so the rest stays in the
+/// node's own budgets.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
+
 /// What is spoken on a port.
 pub(crate) trait ClientProtocolServer: Send + Sync + 'static {
     /// The protocol's name in messages.
@@ -84,6 +89,8 @@ impl AcceptedSocket {
             let socket = stream.on_this_thread()?;
             socket.set_nodelay(true)?;
             SockRef::from(&*socket).set_tcp_keepalive(&KEEPALIVE)?;
+            #[cfg(target_os = "linux")]
+            SockRef::from(&*socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
             let Some(tls) = &self.tls else { return Ok((MaybeTlsStream::Plain(stream), false)) };
             let stream = timeout(time_max, tls.accept_tls_or_plaintext(stream, TlsPortKind::Clients)).await??;
             let lacks_tls = stream.is_plaintext() && !tls.allows_plaintext();

@@ -430,6 +430,7 @@ pub(super) fn is_acl_or_space_refusal(error: &RequestError) -> bool {
                 | RequestRefusal::DiskFull { .. }
                 | RequestRefusal::MemoryFull { .. }
                 | RequestRefusal::KeyFull { .. }
+                | RequestRefusal::OverBudget
                 | RequestRefusal::TooLarge { .. }
         )
     )

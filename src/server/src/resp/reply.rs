@@ -352,7 +352,11 @@ pub(crate) fn request_error_reply(error: &RequestError) -> Failure {
             let remedy = "delete keys, restart with more memory_max, or evict: CONFIG SET maxmemory-policy s3-fifo";
             return Failure::new(FailureKind::OutOfMemory, format!("{refusal}; {remedy}"));
         }
-        RequestRefusal::DiskFull { .. } | RequestRefusal::KeyFull { .. } => FailureKind::OutOfMemory,
+        RequestRefusal::DiskFull { .. } | RequestRefusal::KeyFull { .. } | RequestRefusal::OverBudget => {
+            FailureKind::OutOfMemory
+        }
+        // Libraries repeat a command after `TRYAGAIN`, or a closed connection.
+        RequestRefusal::LeadersLost { .. } => return Failure::parse(&format!("NOTAPPLIED {refusal}")),
         RequestRefusal::OldRelease
         | RequestRefusal::TooStale { .. }
         | RequestRefusal::Behind { .. }

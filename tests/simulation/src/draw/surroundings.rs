@@ -324,6 +324,7 @@ impl Draw {
                 format!("DELETE /v1/cluster/nodes/{node}{query}"),
                 format!("DELETE /v1/cluster/nodes/{node}?with={}", node + 1),
                 format!("POST /v1/cluster/nodes/{node}/{}{query}", self.pick(&["drain", "undrain"])),
+                format!("POST /v1/cluster/stops {}", json!({"node": node})),
                 format!("POST /v1/cluster/replicas{query} {}", json!({"replicas": self.pick(&[3, 5])})),
                 format!("POST /v1/placement/{}{query}", self.pick(&["pause", "resume", "resume"])),
             ]);

@@ -22,7 +22,7 @@ pub use self::report::{
 pub use self::rule::{Check, Finding, Rule, Scope, Severity};
 pub use self::rules::CHECKS;
 pub use self::status::{ClusterProblem, ClusterStatus};
-pub use self::stops::why_node_may_not_stop;
+pub use self::stops::{StopRequest, StopView, why_node_may_not_stop};
 pub use self::verdict::{ClusterWaitGoal, survey_until_settled};
 use super::cluster::Warning;
 

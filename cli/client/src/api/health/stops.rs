@@ -1,6 +1,30 @@
 //! The one answer to "may this node stop now?", for a new node's readiness, `steadfast node may-stop` and the chart.
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
 use super::report::ClusterReport;
+
+/// Reserves the stop of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StopRequest {
+    /// The node's id.
+    pub node: u32,
+    /// The nodes that the caller has found the cluster able to spare as well.
+    #[serde(default)]
+    pub beside: Vec<u32>,
+}
+
+/// The response to `POST /v1/cluster/stops`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
+pub struct StopView {
+    /// Whether the stop is now reserved.
+    pub reserved: bool,
+    /// The other nodes whose stops are reserved.
+    pub stopping: Vec<u32>,
+}
 
 /// Says why a node may not stop: a shard in which it votes would be left without a majority of voters that serve.
 /// `shards` has each shard's id and voters.

@@ -82,6 +82,8 @@ pub enum Interruption {
     Following,
     /// A workspace on another node no longer answers, so no request of the batch may be committed.
     WorkspaceLost,
+    /// The request has exceeded its [budget](steadfast_codec::budget) on some node, which has lost a workspace too.
+    OverBudget,
 }
 
 /// Why a request across shards has no result. Its writes have been undone.
@@ -611,10 +613,12 @@ impl CrossShardKeyspace {
         let request =
             WorkspaceRequest::WithOpenSavepoints { open: open.into_vec(), request: request.to_bytes() }.to_bytes();
         let reply = match self.interruption {
-            Some(Interruption::WorkspaceLost) => Err(Interruption::WorkspaceLost),
+            Some(lost @ (Interruption::WorkspaceLost | Interruption::OverBudget)) => Err(lost),
             Some(_) | None => self.client.send(shard, request),
         };
         let reply = reply.and_then(|bytes| WorkspaceReply::from_bytes(bytes).or(Err(Interruption::WorkspaceLost)));
+        let reply = reply
+            .and_then(|it| if let WorkspaceReply::OverBudget = it { Err(Interruption::OverBudget) } else { Ok(it) });
         reply.map_err(|why| self.interrupt(why))
     }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use steadfast_codec::budget;
 use steadfast_codec::types::{Database, Key, LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, layout, limits};
 
@@ -133,6 +134,8 @@ pub(super) enum WorkspaceReply {
     Ownerships(Vec<KeyOwnership>),
     ExpiringHashes(Vec<u64>),
     Shares(ShardShares),
+    /// The node had no room for the request, and the workspace must not be used again. To 0.6 it is lost.
+    OverBudget,
 }
 
 /// A shard's shares of the quotas.
@@ -215,10 +218,10 @@ impl Workspace {
     /// Answers a request of this node's coordinator, and takes the growth from `room_bytes`, which the workspaces on
     /// this node share.
     pub(super) fn handle_within(&mut self, request: &WorkspaceRequest, room_bytes: &mut i64) -> WorkspaceReply {
-        let before = self.keyspace.trial_bytes();
+        let before = self.keyspace.bytes();
         self.keyspace.limit_trial_bytes(before.checked_add_signed(*room_bytes));
         let reply = self.handle(request);
-        *room_bytes = room_bytes.saturating_sub(self.keyspace.trial_bytes().wrapping_sub(before).cast_signed());
+        *room_bytes = room_bytes.saturating_sub(self.keyspace.bytes().wrapping_sub(before).cast_signed());
         reply
     }
 
@@ -229,7 +232,7 @@ impl Workspace {
             self.keep_savepoints(&open);
             request = WorkspaceRequest::from_bytes(inner)?;
         }
-        Ok(self.handle(&request).to_bytes())
+        Ok(budget::catch(|| self.handle(&request).to_bytes()).unwrap_or_else(|_| WorkspaceReply::OverBudget.to_bytes()))
     }
 
     /// Drops the undo logs that no `open` savepoint reaches, and joins those that none separates. Each may hold a version
@@ -584,6 +587,7 @@ layout!(enum WorkspaceReply, "reply of a workspace" {
     10 => Ownerships(ownerships: LIST32),
     11 => ExpiringHashes(counts: LIST32),
     12 => Shares(shares),
+    13 => OverBudget,
 });
 layout!(struct ShardShares { table, usage });
 layout!(struct KeyOwnership { revision, owner });

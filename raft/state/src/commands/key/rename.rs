@@ -72,7 +72,6 @@ pub(crate) const MOVE: CommandSpec = CommandSpec {
                 return Ok(RedisReply::Integer(0));
             };
             let (content, deadline) = (stored.content(), stored.deadline());
-            edit.count_copy_of(&from);
             edit.remove(&from);
             edit.put_content(&to, content, deadline);
             Ok(RedisReply::Integer(1))
@@ -138,7 +137,6 @@ fn rename_key(edit: &mut KeyspaceWriteView<'_>, from: &Key, to: &Key, replace: b
         return Ok(false);
     }
     if from != to {
-        edit.count_copy_of(from);
         copy_key(edit, from, to);
         edit.remove(from);
     }

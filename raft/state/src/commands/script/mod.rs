@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_codec::limits::{self, RequestLimits, ScriptLimits};
 use steadfast_codec::types::{Database, LogTime, ReleaseVersion, Slot};
-use steadfast_codec::{Feature, SlotSet};
+use steadfast_codec::{Feature, SlotSet, budget};
 
 use super::args::{RedisArgParser, parse_db, parse_integer};
 use super::cost::CommandCost;
@@ -332,7 +332,10 @@ impl ScriptScratchKeyspace {
 
     pub fn redis_call(&mut self, name: &[u8], args: Vec<Bytes>) -> RedisReply {
         let reported = self.calls.select(self.db, name, &args);
-        let reply = self.validate_and_execute(name, args).unwrap_or_else(RedisReply::from);
+        // The interpreter must not be unwound. No script catches a limit, and `run_any` then unwinds anew.
+        let reply = budget::catch(|| self.validate_and_execute(name, args));
+        let reply =
+            reply.unwrap_or_else(|_| Err(Failure::limit_exceeded("no memory"))).unwrap_or_else(RedisReply::from);
         self.calls.note(name, reported, &reply);
         reply
     }
@@ -716,6 +719,7 @@ impl ScriptScratchKeyspace {
         // Each script draws its own random numbers.
         self.unlogged_context = self.unlogged_context.map(|it| it.for_next_call(it.reply_bytes_max));
         let (result, after) = run(&script, std::mem::take(self));
+        budget::check();
         *self = after;
         let reply = result?;
         Ok(match std::mem::take(&mut self.published) {

@@ -198,6 +198,7 @@ layout!(enum MetaCommand, "meta command" {
     31 => RetireJob(id),
     32 => EndFlushIn { time, slots },
     33 => BootstrapWithAutoShards(bootstrap),
+    34 => ReserveStops { at, stops },
 });
 layout!(struct Mark { id, previous });
 layout!(struct FollowProgress { source, as_of });

@@ -2,6 +2,8 @@
 
 use std::{fmt, slice};
 
+use steadfast_codec::budget;
+
 use super::{KeyTreeChild, KeyTreeNode};
 use crate::keyspace::stored::StoredKeyValue;
 
@@ -32,6 +34,8 @@ impl<'a> Iterator for KeyTreeIter<'a> {
             if let Some(item) = self.leaf.next() {
                 return Some(item);
             }
+            // The caller may keep something for each item.
+            budget::check();
             match self.path.last_mut()?.next() {
                 Some(child) => self.descend(&child.node),
                 None => drop(self.path.pop()),

@@ -28,7 +28,7 @@
 //!                                    | protects until u64 | runs u16 | u64 ... | pauses u16 | u64 ...
 //!   | option recovered from u128 | slots that the scheduled flush has emptied
 //!   in version 12, whose namespaces may cover all databases:
-//!   the cordon refuses reads u8
+//!   the cordon refuses reads u8 | stops u16      node u32 | boot u64 | reserved at u64
 //!
 //!   addresses, records, change, request, users, libraries, namespaces, node groups, slots: as in entries
 //! ```
@@ -107,7 +107,7 @@ impl ClusterMap {
             (&self.jobs, self.recovered_from, &self.flushed_slots).put(out);
         }
         if 12 <= content {
-            self.cordon_refuses_reads.put(out);
+            (self.cordon_refuses_reads, &self.stops).put(out);
         }
     }
 
@@ -125,7 +125,9 @@ impl ClusterMap {
     }
 
     pub(crate) fn needs_version_12(&self) -> bool {
-        self.cordon_refuses_reads || self.namespaces.list().iter().any(|it| it.covers_all_databases)
+        self.cordon_refuses_reads
+            || !self.stops.is_empty()
+            || self.namespaces.list().iter().any(|it| it.covers_all_databases)
     }
 
     /// Decodes what [`ClusterMap::put`] appended in a snapshot of the version `content`, which is at least 2.
@@ -170,7 +172,7 @@ impl ClusterMap {
             (meta.jobs, meta.recovered_from, meta.flushed_slots) = input.read()?;
         }
         if 12 <= content {
-            meta.cordon_refuses_reads = input.read()?;
+            (meta.cordon_refuses_reads, meta.stops) = input.read()?;
         }
         Ok(meta)
     }

@@ -40,7 +40,7 @@ use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingShardReplicaChange};
 use crate::entry::meta::{
     FollowProgress, GroupCreationPhase, InitialClusterMap, MetaCommand, RecordedNotifyFlags, RestoreCordon,
-    RestoreRecord, RestoreRefusal, SentinelMaster, ShardRecord,
+    RestoreRecord, RestoreRefusal, SentinelMaster, ShardRecord, StopReservation,
 };
 use crate::entry::namespace::NamespaceTable;
 use crate::entry::node_groups::NodeGroups;
@@ -83,6 +83,8 @@ pub struct ClusterMap {
     pub(super) restore_cordon: RestoreCordon,
     /// A cordon from before an upgrade keeps serving the readers that it has.
     cordon_refuses_reads: bool,
+    /// The latest reservations of stops, some of which may have ended.
+    stops: Vec<StopReservation>,
     followed: Option<FollowProgress>,
     has_auto_shards: bool,
     /// The highest id that a reshard has given to a shard. 0: there has been none.
@@ -158,6 +160,10 @@ impl ClusterMap {
     #[inline]
     pub fn has_supported_release(&self) -> bool {
         ReleaseVersion::PREVIOUS <= self.release
+    }
+
+    pub fn stops(&self) -> &[StopReservation] {
+        &self.stops
     }
 
     pub fn eviction_policy(&self) -> EvictionPolicy {
@@ -377,6 +383,7 @@ impl ClusterMap {
             MetaCommand::Decide { at, decision } => *at == self.version && self.is_valid_decision(decision),
             MetaCommand::BackupStored(taken_at) => self.last_backup_at < Some(*taken_at),
             MetaCommand::JobReported(report) => self.jobs.is_changed_by(report),
+            MetaCommand::ReserveStops { at, .. } => *at == self.version,
             MetaCommand::RetireJob(id) => self.jobs.by_id().contains_key(id),
             MetaCommand::Restore(record) => self.restore != Some(*record),
             MetaCommand::RestoreCordon(cordon) => self.restore_cordon.number < cordon.number,
@@ -447,6 +454,7 @@ impl ClusterMap {
                 let stored_at = (report.job.kind != JobKind::Standby).then_some(report.protects_until);
                 self.last_backup_at = self.last_backup_at.max(stored_at);
             }
+            MetaCommand::ReserveStops { stops, .. } => self.stops.clone_from(stops),
             MetaCommand::RetireJob(id) => Arc::make_mut(&mut self.jobs).retire(*id),
             MetaCommand::Restore(record) if record.is_complete => self.restore = Some(*record),
             // The cluster was empty, and a flush was not meant for the backup's keys.

@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use steadfast_codec::budget;
+
 use super::{
     CACHE_LINE_BYTES, ItemSequenceLocator, LEAF_BYTES, OFFSET_BYTES, SequenceChild, SequenceItemRef, prefetch_lines,
 };
@@ -155,6 +157,7 @@ impl SequenceLeaf {
     }
 
     pub(super) fn pack(pieces: &[SequenceLeafPackInput<'_>]) -> Self {
+        budget::check();
         let (mut count, mut bytes) = (0, 0);
         for piece in pieces {
             let (entries, len) = match piece {

@@ -31,6 +31,7 @@ use std::{fmt, slice};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use steadfast_codec::budget;
 
 use self::leaf::{SequenceLeaf, SequenceLeafPackInput};
 
@@ -547,6 +548,8 @@ impl<'a> Iterator for SequenceIter<'a> {
                 self.at += 1;
                 return Some(leaf.item(self.at - 1));
             }
+            // The caller may keep something for each entry.
+            budget::check();
             (self.leaf, self.at) = (None, 0);
             match self.path.last_mut()?.next().map(|child| &child.node) {
                 Some(SequenceNode::Leaf(leaf)) => self.leaf = Some(leaf),

@@ -38,6 +38,7 @@ pub(super) mod namespaces;
 mod setting;
 pub(super) mod shards;
 pub(super) mod status;
+pub(super) mod stops;
 pub(super) mod users;
 mod view;
 

@@ -319,6 +319,10 @@ error_codes! {
     Lagging = "lagging", 409, "The node cannot lead the shard now",
         advice: "wait, then try again",
         hint: "wait until the node has caught up, then try again";
+    /// two leaders were lost while they ran the request
+    LeadersLost = "leaders-lost", 500, "The request may have ended two leaders",
+        advice: "read their logs before you repeat it",
+        hint: "read the logs of the nodes that have ended, before you repeat the request";
     /// the lock was not granted in time; the session has left its queue
     LockBusy = "lock-busy", 409, "The lock is taken",
         advice: "repeat the request, with `wait`",
@@ -426,6 +430,10 @@ error_codes! {
     OutcomeUnknown = "outcome-unknown", 504 | 500, "The write may or may not have taken effect",
         advice: "read the key back: see [outcomes](start/guarantees.md#outcomes-of-a-write)",
         hint: "read the key back before you write again: a blind retry could undo a later write";
+    /// the request would take more memory while it runs than `memory_limit` has room for
+    OverBudget = "over-budget", 507, "The request needs too much memory",
+        advice: "work on less at once, or raise it",
+        hint: "work on fewer or smaller keys at once, or raise memory_limit";
     /// the result would overflow 64 bits
     Overflow = "overflow", 409, "The sum does not fit",
         advice: "the value is unchanged",

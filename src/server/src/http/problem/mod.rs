@@ -181,6 +181,8 @@ fn refusal_to_problem(refusal: &RequestRefusal, detail: String) -> Box<Problem> 
         RequestRefusal::DiskFull { .. } => ErrorCode::DiskFull,
         RequestRefusal::MemoryFull { .. } => ErrorCode::MemoryFull,
         RequestRefusal::KeyFull { .. } => ErrorCode::KeyFull,
+        RequestRefusal::OverBudget => ErrorCode::OverBudget,
+        RequestRefusal::LeadersLost { .. } => ErrorCode::LeadersLost,
         RequestRefusal::TooLarge { .. } => ErrorCode::TooLarge,
         RequestRefusal::Stopping { .. } => ErrorCode::Stopping,
         RequestRefusal::Halted { .. } => ErrorCode::Halted,
@@ -227,6 +229,8 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
             | RequestRefusal::DiskFull { .. }
             | RequestRefusal::MemoryFull { .. }
             | RequestRefusal::KeyFull { .. }
+            | RequestRefusal::OverBudget
+            | RequestRefusal::LeadersLost { .. }
             | RequestRefusal::TooLarge { .. }
             | RequestRefusal::OverLimit(_)
             | RequestRefusal::Session(_)
@@ -303,6 +307,7 @@ mod tests {
             (RequestRefusal::DiskFull { node: NODE }, 507, "disk-full"),
             (RequestRefusal::MemoryFull { node: NODE, bound_bytes: 1 }, 507, "memory-full"),
             (RequestRefusal::KeyFull { node: NODE, bytes_max: 1 }, 507, "key-full"),
+            (RequestRefusal::OverBudget, 507, "over-budget"),
             (RequestRefusal::TooLarge { why: "why".into() }, 413, "too-large"),
             (over_limit_refusal(NamespaceLimit::Quota), 507, "namespace-full"),
             (over_limit_refusal(NamespaceLimit::ValueSize), 413, "value-too-large"),
@@ -325,6 +330,8 @@ mod tests {
                 | RequestRefusal::LogFull { .. }
                 | RequestRefusal::DiskFull { .. }
                 | RequestRefusal::MemoryFull { .. }
+                | RequestRefusal::OverBudget
+                | RequestRefusal::LeadersLost { .. }
                 | RequestRefusal::KeyFull { .. }
                 | RequestRefusal::TooLarge { .. }
                 | RequestRefusal::OverLimit(_)

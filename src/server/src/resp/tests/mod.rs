@@ -25,6 +25,7 @@ use crate::memory::ClientMemoryPools;
 
 mod access;
 mod allocations;
+mod budgets;
 mod channels;
 mod clients;
 mod cluster;

@@ -29,11 +29,19 @@ const RDB_VERSION_MAX: u16 = 14;
 const VALKEY_RDB_VERSION: u16 = 80;
 
 pub fn decode_dump_payload(bytes: &[u8], value_bytes_max: usize) -> Result<KeyContent, Failure> {
-    let limits = RdbStringLimits { string_bytes_max: value_bytes_max, compact_bytes_max: value_bytes_max };
+    unpack_dump_payload(&check_dump_payload(bytes)?, value_bytes_max)
+}
+
+pub(super) fn check_dump_payload(bytes: &[u8]) -> Result<DumpPayload<'_>, Failure> {
     let payload = DumpPayload::parse(bytes).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
     if RDB_VERSION_MAX < payload.version && payload.version != VALKEY_RDB_VERSION || !payload.is_intact {
         return Err("DUMP payload version or checksum are wrong".into());
     }
+    Ok(payload)
+}
+
+pub(super) fn unpack_dump_payload(payload: &DumpPayload<'_>, value_bytes_max: usize) -> Result<KeyContent, Failure> {
+    let limits = RdbStringLimits { string_bytes_max: value_bytes_max, compact_bytes_max: value_bytes_max };
     let (rdb_type, mut decoder) = payload.type_and_decoder(limits).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
     let content = if rdb_type == RDB_TYPE_STRING {
         let string = decoder.read_string().ok().filter(|string| string.is_whole());

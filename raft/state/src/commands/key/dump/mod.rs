@@ -2,7 +2,7 @@
 
 use steadfast_codec::types::LogTime;
 
-use self::deserialize::decode_dump_payload;
+use self::deserialize::{check_dump_payload, unpack_dump_payload};
 use self::serialize::encode_dump_payload;
 use crate::commands::args::{ExpiryTime, MILLISECOND_MS, SYNTAX_ERROR};
 use crate::commands::cost::CommandCost;
@@ -67,8 +67,10 @@ pub(crate) const RESTORE: CommandSpec = CommandSpec {
         if moment.ms() < 0 {
             return Err("Invalid TTL value, must be >= 0".into());
         }
-        let content = decode_dump_payload(&serialized, args.value_bytes_max())?;
+        let (payload, value_bytes_max) = (check_dump_payload(&serialized)?, args.value_bytes_max());
+        // A payload can be a hundred times its size once it is unpacked, so only a run within a budget does that.
         args.write(|edit| {
+            let content = unpack_dump_payload(&payload, value_bytes_max)?;
             if !replace && edit.get(&key).is_some() {
                 return Err(Failure::custom("BUSYKEY Target key name already exists."));
             }
