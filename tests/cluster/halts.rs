@@ -80,7 +80,7 @@ fn a_keep_alive_waits_for_no_queue_of_scripts() {
         "EVAL \"redis.call('INCR', KEYS[1]) local began = os.clock() while os.clock() < began + 0.3 do end\" 1 k";
     let mut cluster = ProcessCluster::bootstrap_exclusive(STEADY, 1);
     let ports = open_redis_ports(&mut cluster);
-    let session = expect(&cluster, 0, "steadfast session open --ttl 5s -o raw", (0, ""));
+    let session = expect(&cluster, 0, "steadfast session open --ttl 10s -o raw", (0, ""));
     let (target, is_over) = (format!("/v1/sessions/{}/keep-alive", session.trim()), AtomicBool::new(false));
     let (mut client, end) = (cluster.client(0), Instant::now() + Duration::from_secs(15));
     let longest = thread::scope(|scope| {
@@ -92,6 +92,8 @@ fn a_keep_alive_waits_for_no_queue_of_scripts() {
                 }
             });
         }
+        // The leader has to learn that they are slow.
+        thread::sleep(Duration::from_secs(3));
         let waits = std::iter::from_fn(|| {
             let began = Some(Instant::now()).filter(|now| *now < end)?;
             let status = client.send("POST", &target, &[], b"").map(|it| it.status);

@@ -253,13 +253,14 @@ fn infinite_loops_time_out() {
 #[test]
 fn table_functions_end_at_the_timeout() {
     let over = "ERR the script ran for more than 500 ms (script_timeout_ms) and was ended; nothing was changed";
-    let with_holes = "local t = {} for n = 30, 0, -1 do t[2 ^ n] = n end assert(#t == 2 ^ 30)";
+    let powers = String::from_iter((0..30).map(|it| format!("[{}] = 1,", 1 << it)));
+    let with_holes = format!("local t = {{{powers}}} assert(#t == 2 ^ 29)");
     for text in [
         "table.insert({}, -2e9, 'x')".to_owned(),
         "table.insert({}, '-2000000000', 'x')".to_owned(),
         format!("{with_holes} table.insert(t, 1, 'x')"),
         format!("{with_holes} table.remove(t, 1)"),
-        format!("{with_holes} table.foreachi(t, select('#') == 0 and redis.set_repl)"),
+        format!("{with_holes} table.foreachi(t, redis.set_repl)"),
         "local t, s = {}, ('x'):rep(1e5) for n = 1, 1e6 do t[n] = s end table.sort(t)".to_owned(),
     ] {
         let began = time::thread_cpu_time();

@@ -259,7 +259,7 @@ fn applied_position(host: &SimHost) -> Option<LogPosition> {
 #[test]
 #[ignore = "slow"]
 fn a_loaded_leader_hands_over_only_if_its_links_are_narrower_than_the_others() {
-    for (is_leader_alone, bytes_per_second) in [(false, 500_000), (true, 500_000), (true, 5_000_000)] {
+    for (is_leader_alone, bytes_per_second) in [(false, 500_000), (true, 500_000), (true, 1_500_000)] {
         with_hosts(3, |hosts, fabric| async move {
             let (leader, follower) = bootstrap_one_shard(&hosts).await;
             sleep(PATIENCE).await;

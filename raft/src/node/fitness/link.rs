@@ -14,6 +14,8 @@ const PING_INTERVAL: Duration = Duration::from_millis(200);
 const LATENESS_RELIEF: Duration = Duration::from_millis(50);
 /// Pings can wait behind this much traffic in a window. Less is what heartbeats and small requests send in any case.
 const LOAD_BYTES_MIN: u64 = 256 << 10;
+/// A ping that takes this much longer than the quickest has found the link in use.
+const QUEUED_TIME_MIN: Duration = Duration::from_millis(25);
 /// The time over which a link's traffic is measured. Connections count theirs once a second.
 const TRAFFIC_WINDOW: Duration = Duration::from_secs(2);
 
@@ -47,7 +49,7 @@ struct TrafficWindow {
     began_at: Instant,
     /// The link's counts of sent and received bytes then.
     counts: [u64; 2],
-    /// How long the pings that have ended since have waited in queues.
+    /// For how long since the link has had a queue, by the pings that have ended.
     queued_for: Duration,
 }
 
@@ -109,12 +111,14 @@ impl PingedLink {
             self.quickest = ([self.quickest.0[1], None], Instant::now());
         }
         self.quickest.0[1] = self.quickest.0[1].into_iter().chain([took]).min();
-        self.windows[1].queued_for += took.saturating_sub(self.distance());
+        if self.has_queue() {
+            self.windows[1].queued_for += took.max(PING_INTERVAL);
+        }
         // The cap ends a complaint soon after its cause.
-        self.lateness = if took <= timely_max || self.is_busy() {
+        self.lateness = if took <= timely_max && !self.is_narrow || self.is_busy() {
             self.lateness.saturating_sub(LATENESS_RELIEF)
         } else {
-            (self.lateness + took).min(limits.wait + limits.wait / 4)
+            (self.lateness + took.max(PING_INTERVAL)).min(limits.wait + limits.wait / 4)
         };
     }
 
@@ -160,12 +164,17 @@ impl PingedLink {
         Some((now[0] - before[0]).max(now[1] - before[1])).filter(|bytes| LOAD_BYTES_MIN <= *bytes)
     }
 
-    /// Returns the bytes a second that the link carries while pings wait, if it is late under load.
-    pub(super) fn rate_if_full(&self, timely_max: Duration) -> Option<u64> {
+    fn has_queue(&self) -> bool {
+        self.distance() + QUEUED_TIME_MIN < self.round_trips[1]
+    }
+
+    /// Returns the bytes a second that the link carries while it has a queue, if its load makes pings late, or keeps the
+    /// node's `backlog_bytes` of writes waiting. A leader sends little ahead, so its pings may stay timely.
+    pub(super) fn rate_if_full(&self, backlog_bytes: u64, limits: WaitLimits) -> Option<u64> {
         let queued_for = self.windows.iter().map(|it| it.queued_for).sum::<Duration>() + self.open_for();
-        let is_late = timely_max < self.round_trips[0].max(self.round_trips[1]).max(self.open_for());
-        let time = queued_for.min(self.windows[0].began_at.elapsed());
-        self.load_bytes().filter(|_| is_late).map(|bytes| bytes_per_second(bytes, time))
+        let rate = bytes_per_second(self.load_bytes()?, queued_for.min(self.windows[0].began_at.elapsed()));
+        let is_late = limits.round_trip < self.round_trips[0].max(self.round_trips[1]).max(self.open_for());
+        (is_late || self.has_queue() && rate <= bytes_per_second(backlog_bytes, limits.wait)).then_some(rate)
     }
 
     /// Whether pings wait behind the nodes' own traffic, as they would at whichever node had these clients.

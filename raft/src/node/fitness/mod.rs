@@ -251,23 +251,25 @@ impl<'a> Examination<'a> {
         self.links.values_mut().for_each(PingedLink::measure_traffic);
     }
 
-    /// Judges the links that are late under load. Returns the probe of a timely one, if that is due.
+    /// Judges the links that are full. Returns the probe of a timely one, if that is due.
     fn compare_rates(&mut self) -> Option<BoxFuture<'static, Option<u64>>> {
-        let (timely_max, count) = (self.limits.round_trip, self.links.len());
-        let (mut full, mut timely) = (Vec::new(), Vec::new());
+        let count = self.links.len();
+        let backlog_bytes = self.monitor.replicas.all().iter().map(Shard::proposed_bytes).sum();
+        let (mut full, mut timely, mut own_full) = (Vec::new(), Vec::new(), 0);
         for (node, link) in &mut self.links {
-            let rate = link.rate_if_full(timely_max);
+            let rate = link.rate_if_full(backlog_bytes, self.limits);
+            own_full += usize::from(rate.is_some());
             link.is_narrow = rate.is_some_and(|rate| self.monitor.rates.lock().is_narrow(*node, rate, count));
-            match rate {
+            match rate.or_else(|| self.monitor.rates.lock().present_limit_of(*node)) {
                 Some(rate) => full.push(rate),
                 None => timely.push(&*link),
             }
         }
         let rate = full.into_iter().max().filter(|_| self.probe_pace.take_turn())?;
-        let is_of_majority = timely.len() < self.neighbours.1.len().div_ceil(2);
+        let is_of_majority = count - own_full < self.neighbours.1.len().div_ceil(2);
         let nearest = timely.into_iter().min_by_key(|link| link.latest_round_trip()).filter(|_| !is_of_majority);
         let probe = nearest.map(|link| rates::probe(link.peer(), link.distance(), rate, count));
-        if is_of_majority {
+        if is_of_majority && 0 < own_full {
             self.tell_neighbours(&LinkRateMessage::Limit(rate));
         }
         probe
@@ -275,6 +277,7 @@ impl<'a> Examination<'a> {
 
     fn end_probe(&self, reached: Option<u64>) {
         if let Some(message) = reached.map(LinkRateMessage::Reached) {
+            tracing::debug!(?message, "a link was measured, since another is full");
             self.monitor.record_link_rate(self.monitor.ctx.node_id(), &message);
             self.tell_neighbours(&message);
         }

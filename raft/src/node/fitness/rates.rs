@@ -1,8 +1,8 @@
-//! Whether a link that is late under load is narrower than those of the other nodes (decision 53).
+//! Whether a link that is full is narrower than those of the other nodes (decision 53).
 //!
-//! Traffic shows only what a leader's links carry. So a node that has such a link measures one of its timely ones, and
-//! tells its neighbours. A node whose links to a majority are all late tells them at which rate, since handing over to a
-//! node that has met the same limit gains nothing.
+//! Traffic shows only what a leader's links carry. So a node at either end of such a link measures one of its other
+//! links, and tells its neighbours. A node whose links to a majority are full tells them at which rate: they then measure
+//! theirs, and know that handing over to this node gains nothing at such a rate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const SHARING_LINKS_MAX: usize = 4;
 /// A probe would take 1/N s on a link that is no better, unless it has its least or its largest size.
 const PROBES_PER_SECOND: u64 = 4;
 const PROBE_BYTES_MIN: u64 = 128 << 10;
-/// The pause between two probes doubles while a link stays late, since they take bandwidth.
+/// The pause between two probes doubles while a link stays full, since they take bandwidth.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
 const REACHED_AGE_MAX: Duration = Duration::from_secs(20);
@@ -38,7 +38,7 @@ pub enum LinkRateMessage {
     Probe(Bytes),
     /// The sender has just sent a probe at this rate.
     Reached(u64),
-    /// The sender's links to a majority are late, and each carries about this much.
+    /// The sender's links to a majority are full, and each carries about this much.
     Limit(u64),
 }
 
@@ -67,6 +67,11 @@ impl LinkRates {
                 self.limits.insert(from, (rate, Instant::now()));
             }
         }
+    }
+
+    /// Returns the rate at which `peer` has just said that its links are full.
+    pub(super) fn present_limit_of(&self, peer: NodeId) -> Option<u64> {
+        self.limits.get(&peer).filter(|(_, at)| at.elapsed() < 2 * PAUSE_MIN).map(|(rate, _)| *rate)
     }
 
     fn best_reached(&self) -> u64 {

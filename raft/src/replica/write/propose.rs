@@ -68,6 +68,9 @@ const HOLDS_QUEUED_MAX: usize = 8;
 /// The longest pause of writes that a share of a direct commit waits for, while it may have locks in other shards.
 const SHARE_PAUSE_MAX: Duration = Duration::from_millis(20);
 
+/// An entry takes no further script once its scripts are expected to run for this long, since keep-alives wait for them.
+const ENTRY_SCRIPTS_TIME: Duration = Duration::from_millis(200);
+
 /// Decides who owns a queued command: its client, who may still withdraw it, or the log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProposalWithdrawalFlag(Arc<AtomicBool>);
@@ -198,6 +201,8 @@ pub(crate) struct ProposeLoop {
     has_direct_commits: bool,
     /// How long writes must pause after the next entry, or after the one that has just been proposed.
     owed_pause: Duration,
+    /// How long the scripts of one command have lately taken.
+    time_per_script: Duration,
 }
 
 /// Returns the two ends of a queue into `raft`.
@@ -243,6 +248,7 @@ pub(crate) fn proposal_queue(
         last_deadlines: 0,
         has_direct_commits: false,
         owed_pause: Duration::ZERO,
+        time_per_script: Duration::ZERO,
     };
     (proposer, proposing)
 }
@@ -288,6 +294,10 @@ impl Proposer {
     pub(super) fn room_for_entry(&self) -> Option<impl Future<Output = ()>> {
         let has_room = self.signals.has_room.notified();
         self.signals.is_full.load(Ordering::SeqCst).then_some(has_room)
+    }
+
+    pub(super) fn bytes_in_flight(&self) -> usize {
+        self.inflight.bytes.load(Ordering::Relaxed)
     }
 
     /// Requests an entry that advances the state's time. Repeated requests are coalesced until the entry is proposed.
@@ -495,7 +505,7 @@ impl ProposeLoop {
         let mut batch = Vec::with_capacity((self.queue.len() + 1).min(limits::ENTRY_COMMANDS_MAX));
         let mut bytes = HEADER_BYTES;
         let mut steps = 0;
-        let (mut dequeued, mut has_slow_script) = (0, false);
+        let (mut dequeued, mut script_time) = (0, Duration::ZERO);
         // This copy of the state has the locks that the next command will meet.
         let mut locked = self.is_locked().then(|| self.replica.read_content().state.clone());
         loop {
@@ -507,7 +517,7 @@ impl ProposeLoop {
             let its_steps = ShardStateMachine::estimate_steps_by_arguments(&next.command);
             let fits = bytes + next.waiting.bytes <= limits::ENTRY_BYTES_MAX
                 && steps + its_steps <= limits::GATHERED_STEPS_MAX
-                && !(has_slow_script && next.command.has_scripts());
+                && (script_time < ENTRY_SCRIPTS_TIME || !next.command.has_scripts());
             let full = batch.len() == limits::ENTRY_COMMANDS_MAX || !batch.is_empty() && !fits;
             if full {
                 if was_parked {
@@ -540,7 +550,7 @@ impl ProposeLoop {
             if !reply.is_closed() && claim.try_claim() {
                 bytes += its_bytes;
                 steps += its_steps;
-                has_slow_script |= is_slow_script(&next.command);
+                script_time += self.expected_script_time(&next.command);
                 // Behind a command that unlocks slots, the parked commands can go into this very entry.
                 if next.command.finished_part().zip(locked.as_mut()).is_some_and(|(id, state)| state.drop_part(id)) {
                     self.parked.drain(..).rev().for_each(|it| self.unparked.push_front(it));
@@ -557,6 +567,14 @@ impl ProposeLoop {
             batch.sort_by_key(|it| is_direct_part(&it.command));
         }
         batch
+    }
+
+    fn expected_script_time(&self, command: &LogCommand) -> Duration {
+        match command.as_write_request().filter(|it| it.has_scripts()).and_then(|it| it.batch_options()) {
+            Some(options) if options.script_time == ScriptTimeLimit::Brief => self.time_per_script,
+            Some(_slow) => ENTRY_SCRIPTS_TIME,
+            None => Duration::ZERO,
+        }
     }
 
     /// Proposes commands, and waits until further ones may follow. Returns those that did not fit beside scripts' writes.
@@ -585,9 +603,14 @@ impl ProposeLoop {
 
         // Only the leader runs scripts, on a copy of the state. The entry has their writes instead, in pieces if need
         // be.
+        let (count, before) =
+            (entry.commands.iter().filter(|it| it.has_scripts()).count(), *self.replica.script_time.lock());
         let Some((effects, growth)) = self.run_scripts(entry, &leader).await else {
             return self.fail_batch_as_not_leader(waiting);
         };
+        // It falls only gradually, so that a quick script among slow ones does not admit hundreds of them.
+        let each = (*self.replica.script_time.lock() - before) / u32::try_from(count).expect("an entry is bounded");
+        self.time_per_script = each.max(self.time_per_script / 2).min(ENTRY_SCRIPTS_TIME);
         let ResolvedEntry { pieces, entry, script_replies, overflow, lookups: _ } = effects;
         if self.propose_pieces(pieces, stamp, &leader, &waiting[0].reservation).await.is_none() {
             return self.fail_batch_as_not_leader(waiting);
@@ -714,12 +737,6 @@ impl ProposeLoop {
 fn is_keep_alive(command: &LogCommand) -> bool {
     let commands = command.as_write_request().map_or(&[][..], |it| &it.commands);
     matches!(commands, [KeyCommand::Session(it)] if matches!(it.operation, SessionOperation::KeepAlive(_)))
-}
-
-/// Whether a command's trial has shown that it needs more than a brief run.
-fn is_slow_script(command: &LogCommand) -> bool {
-    let options = command.as_write_request().and_then(|it| it.batch_options());
-    options.is_some_and(|it| matches!(it.script_time, ScriptTimeLimit::AfterTrial(_)))
 }
 
 fn is_direct_part(command: &LogCommand) -> bool {

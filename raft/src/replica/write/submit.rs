@@ -150,6 +150,11 @@ impl Shard {
         self.inner.replica.blocking_thread().run(trial).await.expect("a panic in a trial is one of its request")
     }
 
+    /// Returns the bytes of the commands that are queued here, or have yet to be committed.
+    pub(crate) fn proposed_bytes(&self) -> u64 {
+        self.inner.proposer.bytes_in_flight() as u64
+    }
+
     /// Waits until the outcome of every command submitted to this replica is known.
     pub(crate) async fn wait_for_proposals(&self) {
         self.inner.proposer.wait_for_proposals().await;

@@ -105,8 +105,10 @@ fn large_results_are_refused_before_they_are_built() {
 fn an_entry_keeps_only_the_last_of_the_temporary_keys_that_it_has_deleted() {
     let (mut state, release) = (state_filled_by(&[]), ReleaseVersion::LATEST);
     run(&mut state, release, &format!("RPUSH {{t}}ids{}", " 1".repeat(2_000)));
-    let commands =
-        ["SORT {t}ids BY nosort STORE {t}copy", "DEL {t}copy"].repeat(5).into_iter().map(|it| batch(release, it));
+    let options = BatchExecutionContext { release, output_bytes_max: 1 << 20, visits_max: 9_000, ..Default::default() };
+    let calls =
+        ["SORT {t}ids BY nosort STORE {t}copy", "DEL {t}copy"].repeat(5).into_iter().map(|it| call_for_key(it, ""));
+    let commands = std::iter::once(LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options)));
     let entry =
         TimestampedLogCommands { stamp: state.now(), expired_max: 0, eviction: None, commands: commands.collect() };
     assert_eq!(state.apply(&entry).changes.to_free.len(), 1);

@@ -54,7 +54,10 @@ fn a_request_that_outgrows_the_process_is_refused_without_an_effect() {
             RESIDENT_BYTES.store(HIGH_BYTES, Relaxed);
             for request in &requests {
                 let reply = client.run_inline(request).await;
-                assert!(reply.contains("OOM the command needs more memory"), "{shards}: {request:.60}: {reply:.200}");
+                assert!(
+                    reply.contains("OOM") && reply.contains("needs more memory while it runs"),
+                    "{shards}: {request:.60}: {reply:.200}"
+                );
             }
             let around = client.run_inline(&format!("INCR {{a}}n\r\n{script}\r\n{RESCORE}\r\nINCR {{a}}n")).await;
             assert!(around.starts_with(":1 -OOM") && around.ends_with(" :2"), "{around}");
