@@ -320,6 +320,9 @@ impl<'a> Examination<'a> {
         // A process that was paused has not watched its symptoms for that long.
         let interval = interval.min(self.limits.wait / 2);
         let symptom = self.judge.judge(&own, complaint, self.compare(complaint), interval);
+        if symptom == Some(Impairment::Link) && self.links.values().any(|link| link.is_narrow) {
+            self.judge.lengthen_probation();
+        }
         let before = std::mem::replace(&mut own.fitness, self.judge.fitness());
 
         let found = self.classify_links(own);

@@ -214,6 +214,11 @@ impl FitnessJudge {
         symptom
     }
 
+    /// Keeps the node from leading for longer, because its fault shows only while it leads.
+    pub(super) fn lengthen_probation(&mut self) {
+        self.probation = self.probation.max(LEADING_PROBATION_MAX / 2);
+    }
+
     /// A slow disk matters to the others only if they can commit without it. A peer whose round trips are quick shows by
     /// itself that a majority can talk.
     fn better_peers_needed(&self, own: &NodeVitals, part: Impairment, nodes: usize) -> usize {
