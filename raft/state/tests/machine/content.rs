@@ -4,8 +4,8 @@ use bytes::Bytes;
 use steadfast_codec::SlotSet;
 use steadfast_codec::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
 use steadfast_codec::types::{
-    ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, Revision, ShardId,
-    SlotMapEpoch, TtlMs, Value,
+    BootNumber, ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, Revision,
+    ShardId, SlotMapEpoch, TtlMs, Value,
 };
 use steadfast_codec::{DecodeError, Encode};
 use steadfast_state::commands::CommandSpec;
@@ -15,6 +15,7 @@ use steadfast_state::entry::jobs::{Job, JobKind, JobReport};
 use steadfast_state::entry::membership::{MembershipOperationStep, MembershipRequest, NodeAddresses};
 use steadfast_state::entry::meta::{
     GroupCreationPhase, InitialClusterMap, MetaCommand, RecordedNotifyFlags, SentinelMaster, ShardRecord,
+    StopReservation,
 };
 use steadfast_state::entry::node_groups::{NodeGroup, NodeGroups};
 use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
@@ -477,4 +478,16 @@ fn jobs_are_in_snapshots_until_they_are_retired() {
         "0001 0000000000000002 02 0002 2f62 01 0000000000000007 01 0000000000000008 0001 0000000000000009 0000";
     assert_eq!(loaded.cluster_map().jobs().to_bytes(), unhex(expected));
     assert_eq!(loaded.cluster_map().last_backup_at(), Some(LogTime(8)), "a standby is no backup");
+}
+
+#[test]
+fn stops_are_reserved_only_in_the_map_that_was_judged_and_are_in_snapshots() {
+    let stop = |node| StopReservation { node: NodeId(node), boot: BootNumber(5), at: LogTime(9) };
+    let reserve = |node| MetaCommand::ReserveStops { at: SlotMapEpoch(1), stops: vec![stop(node)] };
+    assert_eq!(reserve(2).to_bytes(), unhex("22 0000000000000001 0001 00000002 0000000000000005 0000000000000009"));
+    let (mut state, mut loader) = (ShardStateMachine::default(), SnapshotStateLoader::default());
+    let commands = [MetaCommand::Release(ReleaseVersion::V0_7), reserve(2), reserve(3)].map(LogCommand::Meta).into();
+    state.apply(&TimestampedLogCommands { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is valid"));
+    assert_eq!(loader.finish().unwrap().cluster_map().stops(), [stop(2)]);
 }
