@@ -364,7 +364,10 @@ impl<'a> KeysHandle<'a> {
             let RedisReply::WithMessages(reply, messages) = output else { continue };
             for ScriptPublishedMessage { is_sharded, channel, payload } in messages {
                 let to = if *is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
-                self.node.events().publish(to, channel, payload).await.expect("its name was checked");
+                // The script is applied, and is answered in any case.
+                if let Err(error) = self.node.events().publish(to, channel, payload).await {
+                    tracing::warn!(%error, "a script's message may be lost");
+                }
             }
             *output = std::mem::replace(reply, RedisReply::Nil);
         }

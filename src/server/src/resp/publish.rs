@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use steadfast_service::events::pubsub::{PendingPublishReply, SubscriptionKind};
 use steadfast_state::entry::call::RedisReply;
-use steadfast_state::failure::Failure;
+use steadfast_state::failure::{Failure, FailureKind};
 
 use super::command::{ConnectionCommandTable, is_keyword};
 use super::reply::count_reply;
@@ -28,7 +28,10 @@ impl PendingPublish {
 
     pub(super) async fn reply(self) -> RedisReply {
         match self.0 {
-            Ok(count) => count_reply(count.total().await),
+            Ok(count) => match count.total().await {
+                Ok(count) => count_reply(count),
+                Err(why) => Failure::new(FailureKind::OutcomeUnknown, why.to_string()).into(),
+            },
             Err(why) => why.into(),
         }
     }

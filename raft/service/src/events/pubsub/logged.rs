@@ -30,7 +30,8 @@ pub(super) async fn run_outbox(channels: &PubSubBroker) {
             OutboxItem::Receipt(receipt) => {
                 let arrived = channels.await_arrival(0, false).total();
                 receipts.push(async move {
-                    arrived.await;
+                    // The shard's next leader sends what a leaving node could not.
+                    arrived.await.unwrap_or_default();
                     // The writer may have stopped waiting.
                     receipt.send(()).unwrap_or(());
                 });

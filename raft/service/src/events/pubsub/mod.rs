@@ -12,7 +12,7 @@
 //! 2. The messages of one publisher arrive in order, and so do those of one shard's [log](logged).
 //! 3. A subscription is confirmed before its first message, and gets all that is published from
 //!    then on, or its subscriber is dropped. A publisher waits until the other nodes have its message, or until the
-//!    disk [says](undelivered) that one lacks it.
+//!    disk [says](undelivered) that one lacks it. A node that is leaving has no next start, and so fails instead.
 //! 4. Queues are bounded. A slow subscriber is dropped, and so are those of a node that has lost messages.
 
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use steadfast_codec::{Feature, limits};
 use steadfast_raft::node::context::NodeContext;
 use steadfast_raft::node::replicas::LocalReplicas;
+use steadfast_state::machine::meta::NodePhase;
 use tokio::time::Instant;
 
 use self::logged::MessageCursors;
@@ -69,6 +70,14 @@ pub struct ChannelNameTooLong {
     pub bytes: usize,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PublishError {
+    #[error(transparent)]
+    Name(#[from] ChannelNameTooLong),
+    #[error("this node is leaving its cluster, and the message may not reach all subscribers; publish at another node")]
+    Leaving,
+}
+
 impl ChannelNameTooLong {
     fn check(name: &[u8]) -> Result<(), Self> {
         let bytes = name.len();
@@ -101,10 +110,10 @@ impl<'a> EventsHandle<'a> {
         to: SubscriptionKind,
         channel: &'a [u8],
         payload: &'a [u8],
-    ) -> BoxFuture<'a, Result<usize, ChannelNameTooLong>> {
+    ) -> BoxFuture<'a, Result<usize, PublishError>> {
         Box::pin(async move {
             ChannelNameTooLong::check(channel)?;
-            Ok(self.inner.channels.publish(to, channel, payload, false).await.total().await)
+            self.inner.channels.publish(to, channel, payload, false).await.total().await
         })
     }
 
@@ -180,7 +189,15 @@ impl PubSubBroker {
     /// Returns what waits until the peers have all messages so far, and counts the subscribers of the last.
     fn await_arrival(&self, local: usize, counts_peers: bool) -> PendingPublishReply {
         let mark = self.numbers_messages().then(|| Arc::clone(&self.undelivered));
-        self.relay.await_arrival(PendingPublishReply::new(local, counts_peers, mark))
+        let mut reply = PendingPublishReply::new(local, counts_peers, mark);
+        let me = self.ctx.node_id();
+        let (has_left, phase) =
+            self.ctx.with_cluster_map(|map| (map.has_left(me), map.nodes().get(&me).map(|it| it.phase)));
+        if has_left || self.ctx.tasks.is_node_removed_from_cluster() {
+            return reply.of_removed_node();
+        }
+        reply.is_leaving = matches!(phase, Some(NodePhase::Leaving { .. }));
+        self.relay.await_arrival(reply)
     }
 
     fn numbers_messages(&self) -> bool {

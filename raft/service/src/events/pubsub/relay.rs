@@ -39,7 +39,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::pieces::{self, PubSubFrameAssembler};
 use super::registry::NumberedSubscription;
 use super::undelivered::UndeliveredMark;
-use super::{PubSubBroker, PubSubMessage, SubscriptionKind};
+use super::{PubSubBroker, PubSubMessage, PublishError, SubscriptionKind};
 
 const UNNUMBERED: u8 = 1;
 const NUMBERED: u8 = 3;
@@ -62,17 +62,24 @@ pub struct PendingPublishReply {
     is_peer_behind: bool,
     /// `None` until all nodes number their messages.
     mark: Option<Arc<UndeliveredMark>>,
+    /// Whether this node may be gone before it can send the message again.
+    pub(super) is_leaving: bool,
     deadline: Instant,
 }
 
 impl PendingPublishReply {
     pub(super) fn new(local: usize, counts_peers: bool, mark: Option<Arc<UndeliveredMark>>) -> Self {
         let deadline = Instant::now() + COUNT_TIMEOUT;
-        Self { local, remote: Vec::new(), counts_peers, is_peer_behind: false, mark, deadline }
+        Self { local, remote: Vec::new(), counts_peers, is_peer_behind: false, mark, is_leaving: false, deadline }
+    }
+
+    /// Has the reply fail, since no peer takes this node's messages any more.
+    pub(super) fn of_removed_node(self) -> Self {
+        Self { is_peer_behind: true, is_leaving: true, ..self }
     }
 
     /// Waits for the other nodes, and returns the number of subscribers, without those of nodes that are late or lost.
-    pub fn total(mut self) -> BoxFuture<'static, usize> {
+    pub fn total(mut self) -> BoxFuture<'static, Result<usize, PublishError>> {
         Box::pin(async move {
             let mut remote = 0;
             for count in self.remote {
@@ -82,9 +89,12 @@ impl PendingPublishReply {
                 }
             }
             if let Some(mark) = self.mark.filter(|_| self.is_peer_behind) {
+                if self.is_leaving {
+                    return Err(PublishError::Leaving);
+                }
                 mark.set().await;
             }
-            self.local + if self.counts_peers { remote } else { 0 }
+            Ok(self.local + if self.counts_peers { remote } else { 0 })
         })
     }
 }

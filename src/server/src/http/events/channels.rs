@@ -14,7 +14,7 @@ use steadfast_client::api::ops::text_or_base64;
 use steadfast_client::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_service::Node;
-use steadfast_service::events::pubsub::{Delivery, Subscriber, SubscriptionKind, SubscriptionLimitError};
+use steadfast_service::events::pubsub::{Delivery, PublishError, Subscriber, SubscriptionKind, SubscriptionLimitError};
 use steadfast_service::modifiers::WriteModifiers;
 use steadfast_state::commands::glob::literal_prefix;
 use steadfast_state::entry::access::UserRights;
@@ -56,7 +56,10 @@ pub(in crate::http) async fn handle_publish(
         }
     }
     let published = app.node.events().publish(SubscriptionKind::Channel, channel.as_bytes(), &message).await;
-    let local_subscribers = published.map_err(|error| refuse(error.to_string()))?;
+    let local_subscribers = published.map_err(|error| match error {
+        PublishError::Name(_) => refuse(error.to_string()),
+        PublishError::Leaving => ErrorCode::OutcomeUnknown.with_hint(error.to_string(), "publish at another node"),
+    })?;
     Ok(json_response(StatusCode::OK, &PublishAnswer { local_subscribers }))
 }
 
